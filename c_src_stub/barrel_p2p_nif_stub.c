@@ -100,6 +100,8 @@
     F(gossip_broadcast,       3) \
     F(gossip_take,            2) \
     /* the clock */              \
+    F(clock_now,              0) \
+    F(clock_step,             0) \
     F(hlc_now,                0) \
     F(hlc_update,             2) \
     F(cron_times,             3) \

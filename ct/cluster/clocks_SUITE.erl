@@ -81,9 +81,6 @@ a_clock_an_hour_behind_does_no_harm(Config) ->
 %% After the restart only the disk knows that the fences are ahead of the clock.
 fences_grow_after_a_leader_whose_clock_is_ahead(Config) ->
     [A, B, Ahead] = start_three_nodes("clock:" ++ ?HOUR_MS, Config),
-    %% the test build shifts only the clock of the gossip node
-    InAnHour = barrel_p2p_hlc:pack({hlc, os:system_time(millisecond) + list_to_integer(?HOUR_MS), 0}),
-    _ = cluster:call(Ahead, barrel_p2p_fences, issue, [InAnHour]),
     {_, {leader, First}} = cluster:start_candidate(Ahead, name, #{}),
     cluster:await_equal(A, fun() -> element(2, barrel_p2p:leader(name)) end, Ahead, ?WAIT_MS),
     {_, follower} = cluster:start_candidate(A, name, #{}),

@@ -112,7 +112,10 @@ a_schedule_continues_after_a_clock_was_ahead(Config) ->
     {Owner, [Other, _]} = start_workers(Config, #{}),
     await_runs(Config, Other),
     Ahead = os:system_time(millisecond) + 1800000,
+    %% a running node would not follow the step
     ok = token_fleet:set_clock(?config(fleet, Config), Owner, "+1800"),
+    ok = token_fleet:boot(?config(fleet, Config), Owner),
+    start_worker(Config, Owner, #{}),
     await_equal(Config, Other, fun() -> lists:max(times(Config)) > Ahead end, true),
     ok = token_fleet:set_clock(?config(fleet, Config), Owner, "+0"),
     Begin = await_runs(Config, Other),

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A node whose wall clock was far ahead for a moment. The cases need libfaketime.
+%%% Nodes whose wall clocks jump. The cases need libfaketime.
 -module(clock_step_SUITE).
 -tier(slow).
 
@@ -10,7 +10,9 @@
 
 -export([suite/0, all/0, init_per_testcase/2]).
 -export([
-    later_jobs_run_and_the_node_can_be_stopped_and_reset/1
+    a_step_is_followed_only_when_the_neighbours_show_it/1,
+    a_node_without_members_follows_a_step_alone/1,
+    after_a_start_in_the_future_later_jobs_run_and_the_node_can_be_reset/1
 ]).
 %% on the nodes
 -export([run_job/3]).
@@ -20,7 +22,9 @@ suite() ->
 
 all() ->
     [
-        later_jobs_run_and_the_node_can_be_stopped_and_reset
+        a_step_is_followed_only_when_the_neighbours_show_it,
+        a_node_without_members_follows_a_step_alone,
+        after_a_start_in_the_future_later_jobs_run_and_the_node_can_be_reset
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -29,7 +33,41 @@ init_per_testcase(_Case, Config) ->
         false -> {skip, "libfaketime is not installed"}
     end.
 
-later_jobs_run_and_the_node_can_be_stopped_and_reset(Config) ->
+a_step_is_followed_only_when_the_neighbours_show_it(Config) ->
+    Fleet = start_fleet(Config, 3),
+    [A | _] = Nodes = token_fleet:nodes(Fleet),
+    [call(Fleet, Node, fun start_worker/0) || Node <- Nodes],
+    [{ok, _} = call(Fleet, Node, fun() -> barrel_p2p:new_map(m) end) || Node <- Nodes],
+    Pending = fun() -> length(barrel_p2p_reminder:list(1000)) end,
+    call(Fleet, A, fun() -> add_jobs(later, #{delay => 900000}) end),
+    lists:foreach(
+        fun(Seconds) ->
+            set_clock(Fleet, A, Seconds),
+            ?assertEqual([clock_not_followed], call(Fleet, A, fun findings/0)),
+            await_time(Fleet, [A], 0),
+            assert_writes_arrive(Fleet, A, Seconds),
+            assert_jobs_run(Fleet, A, Seconds),
+            token_fleet:await(Fleet, Nodes, Pending, 100)
+        end,
+        [-1800, 1800]
+    ),
+    [set_clock(Fleet, Node, 1800) || Node <- Nodes -- [A]],
+    await_time(Fleet, Nodes, 1800),
+    token_fleet:await(Fleet, Nodes, Pending, 0),
+    assert_writes_arrive(Fleet, A, followed),
+    token_fleet:await(Fleet, Nodes, fun findings/0, []).
+
+a_node_without_members_follows_a_step_alone(Config) ->
+    Fleet = start_fleet(Config, 2),
+    [A, B] = token_fleet:nodes(Fleet),
+    ok = barrel_p2p_test_cluster:kill_node(token_fleet:cluster(Fleet), B),
+    token_fleet:await(Fleet, [A], fun barrel_p2p:members/0, [A]),
+    set_clock(Fleet, A, 1800),
+    ?assertEqual([clock_not_followed], call(Fleet, A, fun findings/0)),
+    ok = call(Fleet, A, fun() -> barrel_p2p_join:forget(B) end),
+    await_time(Fleet, [A], 1800).
+
+after_a_start_in_the_future_later_jobs_run_and_the_node_can_be_reset(Config) ->
     Fleet = token_fleet:start(filename:join(?config(priv_dir, Config), "fleet"), 3),
     try
         [A, _, Ahead] = Nodes = token_fleet:nodes(Fleet),
@@ -37,11 +75,14 @@ later_jobs_run_and_the_node_can_be_stopped_and_reset(Config) ->
         assert_jobs_run(Fleet, Ahead, before),
         %% the tokens last for an hour
         set_clock(Fleet, Ahead, 1800),
+        ok = token_fleet:boot(Fleet, Ahead),
+        call(Fleet, Ahead, fun start_worker/0),
+        token_fleet:await_whole(Fleet, Nodes),
         %% more entries than a peer parks
         call(Fleet, Ahead, fun() -> add_jobs(during, #{delay => 86400000}) end),
         token_fleet:await(Fleet, [A], fun findings/0, [map_future_entries, map_incomplete]),
         set_clock(Fleet, Ahead, 0),
-        ?assertEqual([map_clock_ahead], call(Fleet, Ahead, fun findings/0)),
+        token_fleet:await(Fleet, [Ahead], fun findings/0, [map_clock_ahead]),
         assert_jobs_run(Fleet, Ahead, afterwards),
 
         Dir = call(Fleet, Ahead, fun() -> filename:absname(barrel_p2p_map_internal:dir()) end),
@@ -58,8 +99,29 @@ later_jobs_run_and_the_node_can_be_stopped_and_reset(Config) ->
         token_fleet:stop(Fleet)
     end.
 
+start_fleet(Config, Count) ->
+    Dir = filename:join(?config(priv_dir, Config), "fleet" ++ integer_to_list(Count)),
+    Fleet = token_fleet:start(Dir, Count),
+    ok = suite_hook:on_exit(Config, fun() -> token_fleet:stop(Fleet) end),
+    Fleet.
+
+%% Waits until the time and the stamps of these nodes are ahead by about so many seconds.
+await_time(Fleet, Nodes, Seconds) ->
+    Expected = os:system_time(second) + Seconds,
+    IsExpected = fun() ->
+        Stamp = barrel_p2p_hlc:wall_time(barrel_p2p_hlc:now()) div 1000,
+        [abs(Time - Expected) < 600 || Time <- [barrel_p2p_clock:now(second), Stamp]]
+    end,
+    token_fleet:await(Fleet, Nodes, IsExpected, [true, true]).
+
+assert_writes_arrive(Fleet, Node, Value) ->
+    ok = call(Fleet, Node, fun() -> barrel_p2p:map_put(m, key, Value) end),
+    Read = fun() -> barrel_p2p:map_get(m, key) end,
+    token_fleet:await(Fleet, token_fleet:nodes(Fleet), Read, {ok, Value}).
+
 set_clock(Fleet, Node, Seconds) ->
-    ok = token_fleet:set_clock(Fleet, Node, "+" ++ integer_to_list(Seconds)),
+    Sign = [$+ || Seconds >= 0],
+    ok = token_fleet:set_clock(Fleet, Node, Sign ++ integer_to_list(Seconds)),
     Expected = os:system_time(second) + Seconds,
     token_fleet:await(Fleet, [Node], fun() -> abs(os:system_time(second) - Expected) < 600 end, true).
 
@@ -90,6 +152,6 @@ add_jobs(Tag, Options) ->
 
 %% Whether replicas have differed for long enough depends on the speed of the machine.
 findings() ->
-    Subjects = [barrel_p2p_doctor_maps, barrel_p2p_doctor_map_limits],
+    Subjects = [barrel_p2p_doctor_clock, barrel_p2p_doctor_maps, barrel_p2p_doctor_map_limits],
     Ids = [Id || Subject <- Subjects, #{id := Id} <- Subject:findings(Subject:facts())],
     lists:usort(Ids) -- [map_divergent].

@@ -193,10 +193,10 @@ join_with_a_slow_clock(Config, Library) ->
     cluster:await_equal(B, {barrel_p2p, ready, []}, ok, ?WAIT_MS),
     ?assertEqual({ok, 200}, {call(B, await, [m, 0]), call(B, size, [m])}),
     %% a node that was ready stays so
-    Ahead = fun() -> os:system_time(second) - erpc:call(B, os, system_time, [second]) > 200 end,
-    SetClock("-300s"),
-    cluster:await(A, Ahead, ?WAIT_MS),
-    _ = cluster:run(A, Fill),
+    AheadEnv = lists:keyreplace("FAKETIME_TIMESTAMP_FILE", 1, OsEnv, {"FAKETIME", "+300s"}),
+    Ahead = cluster:start(Cluster, c, #{start_app => true, os_env => AheadEnv, env => [Maps]}),
+    _ = cluster:run(Ahead, Fill),
+    ok = cluster:call(Ahead, barrel_p2p, join, [B]),
     cluster:await_equal(B, {barrel_p2p_map, await, [m, 0]}, Limit, ?WAIT_MS),
     ?assertEqual(ok, cluster:call(B, barrel_p2p, ready, [])).
 

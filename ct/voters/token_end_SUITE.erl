@@ -221,9 +221,9 @@ a_cancellation_that_waited_for_the_clock_precedes_the_reminder(Config) ->
         ok = call(Fleet, B, fun() -> barrel_p2p:subscribe_reminders(Worker, #{queue => jobs}) end),
         [ok, ok] = call(Fleet, A, fun() -> [Remind(cancelled, 600000), Remind(kept, 700000)] end),
         await(Fleet, [B], fun() -> length(barrel_p2p_reminder:list(3)) end, 2),
-        token_fleet:set_clock(Fleet, B, "-2h"),
-        Now = os:system_time(second),
-        await(Fleet, [B], fun() -> os:system_time(second) < Now end, true),
+        token_fleet:set_clock(Fleet, A, "+15m"),
+        ok = token_fleet:boot(Fleet, A),
+        await(Fleet, [A], fun() -> length(barrel_p2p_reminder:list(3)) end, 2),
         %% `cancel/2' would also remove it on its owner, which a node that is cut off misses
         [ok] = call(Fleet, A, fun() ->
             [barrel_p2p_map:remove(Map, Key) || {jobs, cancelled, _} = Key <- barrel_p2p_map:keys(Map)]

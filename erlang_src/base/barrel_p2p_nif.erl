@@ -137,7 +137,7 @@
     gossip_take/2
 ]).
 %% The clock
--export([hlc_now/0, hlc_update/2, cron_times/3]).
+-export([clock_now/0, clock_step/0, hlc_now/0, hlc_update/2, cron_times/3]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
 -export([map_erase/4, map_await_copies/6, map_load/3, map_flush/3]).
@@ -901,6 +901,14 @@ gossip_take(_Node, _Most) -> not_loaded().
 %%%===================================================================
 %%% The clock
 %%%===================================================================
+
+%% @doc Returns the time of this node, in microseconds since 1970.
+-spec clock_now() -> non_neg_integer().
+clock_now() -> not_loaded().
+
+%% @doc Returns the milliseconds by which the wall clock is ahead of that time.
+-spec clock_step() -> integer().
+clock_step() -> not_loaded().
 
 %% @doc Returns a strictly increasing timestamp: 48 bits of milliseconds followed by a 16-bit counter.
 -spec hlc_now() -> non_neg_integer().

@@ -3,7 +3,7 @@
 %%%
 %%% @doc Which members this node has met before all its contacts had answered. Until then it may have been
 %%% beside its cluster, and not in it. Runs in {@link barrel_p2p_ownership}; times are milliseconds of the
-%%% wall clock.
+%%% node's time.
 -module(barrel_p2p_child_newcomer).
 
 %% API

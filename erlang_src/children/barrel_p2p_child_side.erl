@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc How many members a node has reached lately, itself included. Pure; times are milliseconds of the wall clock.
+%%% @doc How many members a node has reached lately, itself included. Pure; times are milliseconds since 1970.
 %%%
 %%% The node samples at least once a second, so a longer gap is a pause of its VM. A paused node is a side of one.
 -module(barrel_p2p_child_side).

@@ -161,7 +161,8 @@ handle_call(_Request, _From, State) ->
 handle_cast({report, Slot}, State) ->
     {noreply, apply_report(Slot, State)};
 handle_cast({side, Count}, #state{active = Active, side = Side} = State) when Active =/= #{} ->
-    {noreply, State#state{side = barrel_p2p_child_side:sample(os:system_time(millisecond), Count, Side)}};
+    Now = barrel_p2p_clock:now(millisecond),
+    {noreply, State#state{side = barrel_p2p_child_side:sample(Now, Count, Side)}};
 handle_cast(refresh, State) ->
     {noreply, apply_events([{Slot, tick} || {Slot, _} <- barrel_p2p_child_slots:list_lives()], begin_batch(State))};
 handle_cast(connected, State) ->
@@ -422,7 +423,7 @@ update_pace(_From, _To, Slot, _Life, Pace) ->
 
 begin_batch(#state{changed = undefined, side = Side} = State) ->
     self() ! flush,
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     Members = barrel_p2p_directory:members(),
     ok = maybe_record_first_member(Members, Now),
     ok = barrel_p2p_child_newcomer:sample(Now, Members),

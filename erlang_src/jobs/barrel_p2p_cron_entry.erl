@@ -61,7 +61,7 @@ fits(Queue, Key, Payload) ->
         iolist_size([barrel_p2p_canonical:encode({Queue, Key}), barrel_p2p_term:encode(Payload)]) =< ?MAX_BYTES.
 
 check_times(Entry) ->
-    case times(Entry, os:system_time(millisecond)) of
+    case times(Entry, barrel_p2p_clock:now(millisecond)) of
         {ok, _} -> {ok, Entry};
         {error, _} = Error -> Error
     end.

@@ -27,7 +27,7 @@
     quorum := barrel_p2p_leader:quorum()
 }.
 
-%% What the map has for a key at the wall clock `now'.
+%% What the map has for a key at the time `now'.
 -record(stored, {
     queue :: queue(),
     key :: term(),
@@ -67,7 +67,8 @@ send_offer(Node, Queue, Key, Offer) ->
 note_run(Queue, Key, Fence) ->
     Due = barrel_p2p_fences:to_ms(Fence),
     IsOfSchedule = Fence =:= to_fence(Queue, Due),
-    case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, os:system_time(millisecond)) of
+    Now = barrel_p2p_clock:now(millisecond),
+    case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, Now) of
         #{last := Last, next := Next} = Times when Last < Due, is_integer(Next) ->
             %% the map reports its limits and its disk, and the job must run anyway
             _ = barrel_p2p_cron_times:write(Queue, Key, Times#{last := Due}),
@@ -98,7 +99,8 @@ note_obsolete({Queue, Key, Fence} = Id, Cause) ->
 %% Returns `error' unless a schedule has created the job.
 find_last_time({Queue, Key, Fence}) ->
     IsOfSchedule = Fence =:= to_fence(Queue, barrel_p2p_fences:to_ms(Fence)),
-    case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, os:system_time(millisecond)) of
+    Now = barrel_p2p_clock:now(millisecond),
+    case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, Now) of
         #{last := Last, next := Next} when is_integer(Next) -> {ok, Last};
         _ -> error
     end.
@@ -157,7 +159,7 @@ read_confirmed(Queue, Key, #{quorum := Quorum} = Offer) ->
     end.
 
 read_key(Queue, Key, #{due := Due}) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     case may_write(Queue, Key) andalso barrel_p2p_reminder_server:find(Queue, Key) of
         false ->
             {error, no_owner};

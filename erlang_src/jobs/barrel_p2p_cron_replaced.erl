@@ -35,7 +35,7 @@ report({Queue, Key}, ScheduledAt, Cause) ->
             {ok, #{count := Earlier}} -> Earlier + 1;
             error -> 1
         end,
-    Value = {?FORMAT, os:system_time(millisecond), Count, ScheduledAt, Key},
+    Value = {?FORMAT, barrel_p2p_clock:now(millisecond), Count, ScheduledAt, Key},
     %% the map reports its limits and its disk
     _ = barrel_p2p_map:put(barrel_p2p_reminder_store:map(), map_key(Queue), Value),
     ok.
@@ -47,7 +47,7 @@ describe(failed) -> <<"it has failed">>.
 %% @doc Returns the last job of a queue that was replaced, if that was within a day.
 -spec find(barrel_p2p_reminder:queue()) -> {ok, replaced()} | error.
 find(Queue) ->
-    Since = os:system_time(millisecond) - ?SHOWN_MS,
+    Since = barrel_p2p_clock:now(millisecond) - ?SHOWN_MS,
     case barrel_p2p_map:get(barrel_p2p_reminder_store:map(), map_key(Queue)) of
         {ok, {?FORMAT, At, Count, ScheduledAt, Key}} when
             is_integer(At), At > Since, is_integer(Count), Count > 0, is_integer(ScheduledAt)

@@ -15,7 +15,7 @@
     queue :: barrel_p2p_reminder:queue(),
     quorum :: barrel_p2p_leader:quorum(),
     entry :: barrel_p2p_cron_entry:entry(),
-    %% the wall clock at the start, or at the last accepted offer
+    %% the time of the start, or of the last accepted offer
     since :: integer(),
     phase :: {waiting, Next :: integer()} | {offering, WarnAt :: barrel_p2p_time:deadline()}
 }).
@@ -38,7 +38,7 @@ list() ->
 
 -spec init({barrel_p2p_queue:options(), barrel_p2p_cron_entry:entry()}) -> {ok, #state{}}.
 init({#{queue := Queue} = Options, Entry}) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     Quorum = maps:get(quorum, Options, none),
     {ok, sleep(0, #state{queue = Queue, quorum = Quorum, entry = Entry, since = Now, phase = {waiting, Now}})}.
 
@@ -55,7 +55,7 @@ handle_cast(Message, State) ->
 handle_info(step, #state{queue = Queue, entry = #{key := Key} = Entry} = State) ->
     %% At each step, because a restart of the application empties the table.
     ok = barrel_p2p_rows:put(?MODULE, {Queue, Key}, {self(), Entry}),
-    {noreply, step(os:system_time(millisecond), State)};
+    {noreply, step(barrel_p2p_clock:now(millisecond), State)};
 handle_info(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.

@@ -26,7 +26,7 @@
 -define(FORMAT, 1).
 -define(SLOTS, [0, 1, 2, 3]).
 
-%% @doc Returns the times of a key as of the wall clock `Now'.
+%% @doc Returns the times of a key as of the time `Now'.
 -spec read(barrel_p2p_reminder:queue(), Key :: term(), Now :: integer()) -> times().
 read(Queue, Key, Now) ->
     Horizon = Now + barrel_p2p_config:get(max_clock_drift_ms),
@@ -55,7 +55,7 @@ read_slot(Queue, Key, Slot) ->
 %% @doc Stores `last' and `next'.
 -spec write(barrel_p2p_reminder:queue(), Key :: term(), times()) -> ok | {error, term()}.
 write(Queue, Key, #{last := Last, next := Next, slot := Slot}) ->
-    Value = {?FORMAT, os:system_time(millisecond), Last, Next},
+    Value = {?FORMAT, barrel_p2p_clock:now(millisecond), Last, Next},
     barrel_p2p_map:put(barrel_p2p_reminder_store:map(), map_key(Queue, Key, Slot), Value).
 
 %% No key of a reminder has five elements.

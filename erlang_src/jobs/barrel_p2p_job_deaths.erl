@@ -171,7 +171,7 @@ explain(dead) ->
         "then run barrel_p2p jobs retry, or jobs cancel"
     >>};
 explain(unreachable) ->
-    {os:system_time(millisecond) + ?JUDGE_MS,
+    {barrel_p2p_clock:now(millisecond) + ?JUDGE_MS,
         <<"several VMs have died or become unreachable while they ran it, so it waits for them">>, <<
             "if these nodes have died, check whether the job exhausts the memory or crashes a NIF; "
             "then run barrel_p2p jobs retry, or jobs cancel"

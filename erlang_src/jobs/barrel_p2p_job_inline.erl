@@ -83,7 +83,7 @@ ring_nodes(Queue) ->
 
 %% Jobs of the same millisecond keep the order of their fences, in which they were added.
 select(Queue, Selection) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     Jobs = [
         {At, Fence, Id}
      || Id <- barrel_p2p_job_list:select(Queue, key_test(Selection)),
@@ -118,7 +118,8 @@ run_job({_, Key, _} = Id, #{run := Run, payload := Payload} = Reminder, #{run :=
     Attempt = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)) + 1,
     ScheduledAt = barrel_p2p_cron_owner:scheduled_at(Id, map_get(at, Reminder)),
     Info = #{fence => Run, attempt => Attempt, scheduled_at => ScheduledAt},
-    Job = Info#{id => Id, sent_at => os:system_time(millisecond), started => erlang:monotonic_time()},
+    Now = barrel_p2p_clock:now(millisecond),
+    Job = Info#{id => Id, sent_at => Now, started => erlang:monotonic_time()},
     Result = barrel_p2p_job_result:call(Function, [Key, Payload, Info]),
     case store_result(Job, Result, Options) of
         ok -> {ok, to_outcome(Result)};

@@ -81,7 +81,7 @@ add_state(#{attempts := Count}, Job) when Count > 0 ->
 add_state(#{failed := Reason}, Job) ->
     Job#{state => scheduled, last_error => Reason};
 add_state(_Reminder, #{at := At} = Job) ->
-    case At > os:system_time(millisecond) of
+    case At > barrel_p2p_clock:now(millisecond) of
         true -> Job#{state => scheduled};
         false -> Job#{state => due}
     end.

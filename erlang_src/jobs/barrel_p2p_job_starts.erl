@@ -103,7 +103,8 @@ fit(Claims) ->
 -spec record([claim(), ...], phase(), barrel_p2p_map:write_options()) -> ok.
 record([{{Queue, _, _}, _} | _] = Claims, Phase, Options) ->
     MapKey = {starts, Queue, node(), vm(), erlang:unique_integer([positive, monotonic])},
-    write(MapKey, {barrel_p2p_endpoint:incarnation(), os:system_time(millisecond), Phase}, Claims, Options).
+    Now = barrel_p2p_clock:now(millisecond),
+    write(MapKey, {barrel_p2p_endpoint:incarnation(), Now, Phase}, Claims, Options).
 
 %% @doc Rewrites an entry, or removes it if no claim is left. Blocks.
 -spec update(start(), phase(), [claim()]) -> ok.

@@ -304,9 +304,9 @@ take_time(#{at := At} = Options) when is_integer(At), abs(At) < 1 bsl 63 ->
 take_time(#{at := #{'__struct__' := 'Elixir.DateTime' = Module} = DateTime} = Options) ->
     {apply_elixir(Module, to_unix, [DateTime, millisecond]), maps:remove(at, Options)};
 take_time(#{delay := Ms} = Options) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 62 ->
-    {os:system_time(millisecond) + Ms, maps:remove(delay, Options)};
+    {barrel_p2p_clock:now(millisecond) + Ms, maps:remove(delay, Options)};
 take_time(Options) ->
-    {os:system_time(millisecond), Options}.
+    {barrel_p2p_clock:now(millisecond), Options}.
 
 %% The module is an argument, because xref and dialyzer do not know it.
 apply_elixir(Module, Function, Arguments) ->

@@ -238,7 +238,8 @@ evaluate(#state{timer = Timer} = State) ->
     apply_decision(decide(Current), Current).
 
 since(Key) ->
-    barrel_p2p_voter_roster:since(os:system_time(microsecond), barrel_p2p_leader_candidates:others(Key)).
+    Now = barrel_p2p_clock:now(microsecond),
+    barrel_p2p_voter_roster:since(Now, barrel_p2p_leader_candidates:others(Key)).
 
 %% A candidate that cannot take office must rank last, or it would keep the others from it. One that rests must also rank
 %% below the draining ones.

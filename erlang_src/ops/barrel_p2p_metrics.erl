@@ -400,7 +400,7 @@ name_label(Name) ->
     unicode:characters_to_binary(io_lib:format("~0tp", [Name])).
 
 overdue_seconds(At) ->
-    lists:max([0 | [os:system_time(millisecond) - At || At =/= undefined]]) / 1000.
+    lists:max([0 | [barrel_p2p_clock:now(millisecond) - At || At =/= undefined]]) / 1000.
 
 streams() ->
     Streams = barrel_p2p_streams:list(),

@@ -187,13 +187,13 @@ remind(Key, FireAtMs, Payload, Given) when ?IS_TIME(FireAtMs) ->
 %% @doc Like {@link remind/3}, for `DelayMs' after the current time of this node.
 -spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) -> ok | {error, error()}.
 remind_after(Key, DelayMs, Payload) when is_integer(DelayMs), DelayMs >= 0 ->
-    remind(Key, os:system_time(millisecond) + DelayMs, Payload).
+    remind(Key, barrel_p2p_clock:now(millisecond) + DelayMs, Payload).
 
 %% @doc Like {@link remind/4}, for `DelayMs' after the current time of this node.
 -spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p:or_list(options())) ->
     ok | {error, exists | copies_error() | option_error() | error()}.
 remind_after(Key, DelayMs, Payload, Options) when is_integer(DelayMs), DelayMs >= 0 ->
-    remind(Key, os:system_time(millisecond) + DelayMs, Payload, Options).
+    remind(Key, barrel_p2p_clock:now(millisecond) + DelayMs, Payload, Options).
 
 %% @doc Returns the reminder without a queue that has this key. Waits for the first sync like {@link cancel/1}.
 -spec get(Key :: term()) -> {ok, reminder()} | not_found | {error, error()}.

@@ -58,14 +58,14 @@ decide({cancel, _Reason}, _Reminder, _Options) ->
     {cancelled, finish};
 decide({snooze, Ms}, Reminder, _Options) ->
     Count = count(maps:get(attempts, Reminder, none)),
-    {snoozed, {{Count, os:system_time(millisecond) + Ms}, maps:get(last_error, Reminder, <<>>)}};
+    {snoozed, {{Count, barrel_p2p_clock:now(millisecond) + Ms}, maps:get(last_error, Reminder, <<>>)}};
 decide({failed, #{reason := Reason}}, Reminder, #{max_attempts := Max, backoff := Backoff}) ->
     decide_failure(shorten([Char || <<Char/utf8>> <= Reason]), Reminder, Max, Backoff).
 
 decide_failure(Text, #{repeat := Repeat} = Reminder, Max, Backoff) ->
     case count(maps:get(attempts, Reminder, none)) + 1 of
         Count when Max =:= infinity; Count < Max ->
-            RetryAt = os:system_time(millisecond) + barrel_p2p_backoff:delay(Count, Backoff),
+            RetryAt = barrel_p2p_clock:now(millisecond) + barrel_p2p_backoff:delay(Count, Backoff),
             {retrying, {{Count, RetryAt}, Text}};
         Count when Repeat =:= none ->
             {set_aside, {{Count, set_aside}, Text}};

@@ -55,7 +55,7 @@ count_writes(#firing{writes = Writes}) ->
 step(Now, MayFire, Firing) ->
     Cleaned = handle_event({step, fun(Id) -> is_left(Id, Now, Firing) end}, Now, Firing),
     Names = [[] | barrel_p2p_reminder_delivery:wanted(Now, Cleaned#firing.delivery)],
-    Clock = os:system_time(millisecond),
+    Clock = barrel_p2p_clock:now(millisecond),
     Fire = fun(Queue, Acc) -> fire(Queue, Now, Clock, Acc) end,
     Fired =
         case MayFire of
@@ -144,7 +144,7 @@ send(Id, #{at := At, run := Fence, payload := Payload}, Receiver, Now, Firing) -
         fence => Fence,
         attempt => barrel_p2p_reminder_attempts:count(barrel_p2p_reminder_index:attempts(Id)) + 1,
         scheduled_at => At,
-        sent_at => os:system_time(millisecond),
+        sent_at => barrel_p2p_clock:now(millisecond),
         started => erlang:monotonic_time()
     },
     ok = report_fired(Run, At),
@@ -335,7 +335,7 @@ index_run(Fence) -> Fence.
 -spec activate(queue(), partition(), firing()) -> firing().
 activate(Queue, Partition, #firing{active = Active} = Firing) ->
     ok = barrel_p2p_reminder_index:activate(Queue, Partition),
-    Firing#firing{active = Active#{{Queue, Partition} => os:system_time(millisecond)}}.
+    Firing#firing{active = Active#{{Queue, Partition} => barrel_p2p_clock:now(millisecond)}}.
 
 %% @doc Undoes {@link activate/3}. The delivered reminders may still be read or acknowledged.
 -spec deactivate(queue(), partition(), firing()) -> firing().
@@ -352,7 +352,7 @@ abandon(Queue, Partition, Now, #firing{delivery = Delivery} = Firing) ->
 %% @doc Counts the runs that were due before now as missed. For the end of a pause of the VM.
 -spec reset_ownership(firing()) -> firing().
 reset_ownership(#firing{active = Active} = Firing) ->
-    Firing#firing{active = maps:from_keys(maps:keys(Active), os:system_time(millisecond))}.
+    Firing#firing{active = maps:from_keys(maps:keys(Active), barrel_p2p_clock:now(millisecond))}.
 
 %% @doc Whether this node fires a reminder.
 -spec is_active(id(), firing()) -> boolean().

@@ -89,7 +89,7 @@ first_due(Queue, Lane) ->
 -spec list_due(queue(), lane(), Max :: non_neg_integer()) ->
     [{integer(), barrel_p2p_job_starts:claim()}].
 list_due(Queue, Lane, Max) ->
-    list_after({encode(Queue), Lane, -(1 bsl 63), 0}, os:system_time(millisecond), Max).
+    list_after({encode(Queue), Lane, -(1 bsl 63), 0}, barrel_p2p_clock:now(millisecond), Max).
 
 list_after(_Previous, _Now, 0) ->
     [];
@@ -247,7 +247,7 @@ take_next(Queue, Lane) ->
 %% @doc Takes an entry of {@link list_due/3}, if that attempt is still due on this node.
 -spec take_due(id(), Attempt :: {run(), non_neg_integer()}) -> boolean().
 take_due({Queue, _, _} = Id, Attempt) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     case [Entry || Entry <- ets:lookup(?ALL, row_key(Id)), to_attempt(Entry) =:= Attempt] of
         [{_, _, _, Time, _} = Due] when is_integer(Time), Time =< Now ->
             ok = replace(Queue, Due, with_state(Due, taken)),
@@ -259,7 +259,7 @@ take_due({Queue, _, _} = Id, Attempt) ->
 %% @doc Delays a waiting entry on this node.
 -spec defer(id(), Ms :: pos_integer()) -> ok.
 defer(Id, Ms) ->
-    Until = os:system_time(millisecond) + Ms,
+    Until = barrel_p2p_clock:now(millisecond) + Ms,
     update(Id, fun
         ({_, _, _, Time, _} = Entry) when is_integer(Time) -> with_state(Entry, max(Time, Until));
         (Entry) -> Entry
@@ -269,7 +269,7 @@ defer(Id, Ms) ->
 %% fail cannot fill the windows for good.
 -spec give_back(id(), IsActive :: boolean()) -> ok.
 give_back(Id, IsActive) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     update(Id, fun
         ({_, _, _, taken, Attempts} = Entry) -> with_state(Entry, waiting(IsActive, Now, Attempts));
         (Entry) -> Entry

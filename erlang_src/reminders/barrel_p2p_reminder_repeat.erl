@@ -29,7 +29,7 @@
 is_missed(_Id, #{attempts := _}, _OwnedSince) ->
     false;
 is_missed({_, _, Fence}, #{repeat := {Rule, skip}, at := At}, OwnedSince) ->
-    SetAt = min(barrel_p2p_fences:to_ms(Fence), os:system_time(millisecond)),
+    SetAt = min(barrel_p2p_fences:to_ms(Fence), barrel_p2p_clock:now(millisecond)),
     At + lists:min([?GRACE_MS | [Ms || {every, Ms} <- [Rule]]]) < max(OwnedSince, SetAt);
 is_missed(_Id, _Reminder, _OwnedSince) ->
     false.
@@ -42,7 +42,7 @@ advance({Queue, _, Fence} = Id, #{at := At, run := Run, repeat := {Rule, Missed}
             {failed, Done, Earlier, _} -> {Done, Earlier};
             %% the times that have passed during the run are missed, and get one run
             _ when Missed =:= once, is_integer(SentAt) -> {At, SentAt};
-            _ -> {At, os:system_time(millisecond)}
+            _ -> {At, barrel_p2p_clock:now(millisecond)}
         end,
     case next(Rule, Due, max(Due, After), ?NEXT_TIMEOUT_MS) of
         {ok, Next} ->
@@ -53,7 +53,8 @@ advance({Queue, _, Fence} = Id, #{at := At, run := Run, repeat := {Rule, Missed}
             Redacted = barrel_p2p_redact:term(Reason),
             Text = unicode:characters_to_binary(io_lib:format("~0tP", [Redacted, 12], [{chars_limit, 200}])),
             ok = report_first_failure(Run, Id, Text),
-            write(Id, os:system_time(millisecond) + ?RETRY_MS, {failed, Due, After, binary:part(Text, 0, min(byte_size(Text), 300))})
+            RetryAt = barrel_p2p_clock:now(millisecond) + ?RETRY_MS,
+            write(Id, RetryAt, {failed, Due, After, binary:part(Text, 0, min(byte_size(Text), 300))})
     end.
 
 report_first_failure({failed, _, _, _}, _Id, _Text) ->

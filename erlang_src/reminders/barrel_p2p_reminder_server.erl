@@ -59,7 +59,7 @@
     %% the next step: a message that is on its way, or a timer with its time in milliseconds since 1970
     wake = none :: none | sent | {reference(), At :: integer()},
     %% the clocks at the last step while there are subscribers, and the sum of the pauses
-    stepped :: barrel_p2p_pause:clocks() | undefined,
+    stepped :: {barrel_p2p_pause:clocks(), TimeMs :: integer()} | undefined,
     paused_ms = 0 :: non_neg_integer(),
     %% the process that syncs after a pause
     catching_up :: pid() | undefined
@@ -482,14 +482,14 @@ step(Before) ->
     Next = publish(confirm_releases(WithRings)),
     case barrel_p2p_subscribers:count(Subscribers) + map_size(Next#state.rings) of
         0 -> Next#state{wake = none, stepped = undefined};
-        _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = barrel_p2p_pause:read_clocks()})
+        _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = read_clocks()})
     end.
 
 sleep(0, State) ->
     wake(State#state{wake = none});
 sleep(Ms, State) ->
     Timer = barrel_p2p_routine:start_timer(Ms, step),
-    State#state{wake = {Timer, os:system_time(millisecond) + Ms}}.
+    State#state{wake = {Timer, barrel_p2p_clock:now(millisecond) + Ms}}.
 
 may_fire(#state{map = {open, _}, catching_up = undefined}) ->
     barrel_p2p_lifecycle:can_start() andalso barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map());
@@ -499,8 +499,8 @@ may_fire(_State) ->
 notice_pause(#state{stepped = undefined} = State) ->
     State;
 notice_pause(#state{stepped = Stepped, paused_ms = PausedMs, firing = Firing} = State) ->
-    Clocks = barrel_p2p_pause:read_clocks(),
-    case barrel_p2p_pause:detect(Stepped, Clocks, ?PAUSE_MS) of
+    Clocks = read_clocks(),
+    case detect_pause(Stepped, Clocks) of
         {paused, Ms} ->
             true = stop_catching_up(State#state.catching_up),
             State#state{
@@ -511,6 +511,17 @@ notice_pause(#state{stepped = Stepped, paused_ms = PausedMs, firing = Firing} = 
             };
         running ->
             State
+    end.
+
+read_clocks() ->
+    {barrel_p2p_pause:read_clocks(), barrel_p2p_clock:now(millisecond)}.
+
+%% The time of the node can follow a step long after the wall clock has made it. Cancellations that
+%% have waited for that time must then take effect before the reminders that it makes due.
+detect_pause({{Monotonic, _} = Earlier, Time}, {{LaterMonotonic, _} = Later, LaterTime}) ->
+    case barrel_p2p_pause:detect(Earlier, Later, ?PAUSE_MS) of
+        running -> barrel_p2p_pause:detect({Monotonic, Time}, {LaterMonotonic, LaterTime}, ?PAUSE_MS);
+        Paused -> Paused
     end.
 
 stop_catching_up(undefined) -> true;

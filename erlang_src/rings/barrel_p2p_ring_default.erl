@@ -210,7 +210,7 @@ since(Status, Others) ->
     Since =
         case barrel_p2p_shard:read(since, 0) of
             _ when Status =/= active, Status =/= draining -> 0;
-            0 -> barrel_p2p_voter_roster:since(os:system_time(microsecond), maps:values(Others));
+            0 -> barrel_p2p_voter_roster:since(barrel_p2p_clock:now(microsecond), maps:values(Others));
             Known -> Known
         end,
     ok = barrel_p2p_shard:set_info(#{since => Since}),

@@ -264,7 +264,7 @@ own_member(_Key, undefined, _Others) ->
 ensure_since(_Key, #{since := Since}, _Others) ->
     Since;
 ensure_since(Key, Row, Others) ->
-    Since = barrel_p2p_voter_roster:since(os:system_time(microsecond), maps:values(Others)),
+    Since = barrel_p2p_voter_roster:since(barrel_p2p_clock:now(microsecond), maps:values(Others)),
     ok = barrel_p2p_rows:replace(?MEMBERS, Key, Row, Row#{since => Since}),
     Since.
 

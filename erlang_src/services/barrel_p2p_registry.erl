@@ -520,7 +520,7 @@ evict_holder(Name, Pid, Winner, From, State) ->
 
 new_meta(Name, via) ->
     Known = barrel_p2p_services:holders(Name),
-    Time = barrel_p2p_conflict_rule:registration_time(os:system_time(microsecond), Known),
+    Time = barrel_p2p_conflict_rule:registration_time(barrel_p2p_clock:now(microsecond), Known),
     barrel_p2p_services:mark_via(#{}, Time);
 new_meta(_Name, Meta) ->
     Meta.

@@ -29,7 +29,7 @@ read(Announcements, Own) ->
     Others = maps:from_list([to_member(Member, Announcements) || Member <- Announced]),
     #{
         name => Name,
-        time => os:system_time(millisecond),
+        time => barrel_p2p_clock:now(millisecond),
         members => Others#{Name => read_own(Own)},
         unannounced => [atom_to_binary(Node) || {Node, _} <- Unannounced],
         listed => list_names(Own, Rows)

@@ -78,7 +78,7 @@ to_row(#{queue := Queue, key := Key, at := At} = Job) ->
     }.
 
 to_schedule_row({Queue, #{key := Key} = Entry}) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     #{last := Last} = barrel_p2p_cron_times:read(Queue, Key, Now),
     (maps:with([schedule, timezone], Entry))#{
         queue => barrel_p2p_admin_text:short_term(Queue),

@@ -45,6 +45,7 @@ subjects() ->
         barrel_p2p_unused_data,
         barrel_p2p_doctor_settings,
         barrel_p2p_doctor_machine,
+        barrel_p2p_doctor_clock,
         barrel_p2p_doctor_members,
         barrel_p2p_doctor_voters,
         barrel_p2p_doctor_joining,

@@ -76,6 +76,7 @@ causes(members_unreachable) -> [endpoint_closed, token_revoked, token_expired, o
 causes(Id) when Id =:= unreachable; Id =:= address_dead -> [endpoint_closed];
 causes(map_divergent) -> [map_incomplete, map_clock_ahead];
 causes(map_future_entries) -> [own_clock_skew, clock_skew];
+causes(own_clock_skew) -> [clock_not_followed];
 causes(work_yielded) -> [map_file];
 causes(map_file) -> [not_writable];
 causes(endpoint_closed) -> [configuration_invalid, name_taken];

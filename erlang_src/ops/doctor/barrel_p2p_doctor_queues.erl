@@ -41,7 +41,7 @@ facts() ->
 %% @doc Like {@link facts/0}, without a scan of all reminders.
 -spec local_facts() -> facts().
 local_facts() ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     Collect = fun(Queue) ->
         overdue(Queue, Now) ++ failed(Queue) ++ retrying(Queue) ++ set_aside(Queue) ++ replaced(Queue)
     end,

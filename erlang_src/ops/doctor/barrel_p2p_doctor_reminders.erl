@@ -37,7 +37,7 @@ facts() ->
 %% @private `Pause' runs between the two looks.
 -spec facts(Pause :: fun(() -> ok)) -> facts().
 facts(Pause) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     Overdue =
         case find_overdue(Now) of
             [] ->

@@ -132,7 +132,7 @@ impl Driver {
         endpoint: &Weak<Endpoint>,
         hooks: &Arc<dyn GossipHooks>,
     ) -> Self {
-        let clock = NodeClock::new(settings.tokens.clone());
+        let clock = NodeClock::new();
         let started_at = clock.started_at;
         let announcement = Announcement {
             addresses: settings.addresses.clone(),
@@ -215,6 +215,7 @@ impl Driver {
             self.uncommitted |= has_request;
             self.commit_if_due();
             self.read_one(&shared);
+            self.clock.check_step(&mut self.node);
             self.on_timeout(&shared);
         }
     }

@@ -22,6 +22,7 @@
 #![forbid(unsafe_code)]
 
 mod announcement;
+pub mod clock;
 mod dials;
 mod driver;
 mod inbox;

@@ -25,7 +25,7 @@
 //! | `keys`, `mode`, `record`, `config`, `event`, `saved` | the types that the driver sees |
 //! | `group`, `record_cache`, `older`, `contacts`, `queue`, `links` | peers, and the links to them |
 //! | `refusals`, `room`, `stores` | the replicated state and its limits |
-//! | `sync`, `copies`, `exchange` | protocols that own their state, borrow the rest and return outputs |
+//! | `clock_steps`, `sync`, `copies`, `exchange` | protocols that own their state, borrow the rest and return outputs |
 //! | `node`, `fuzzing` | [`Node`], which owns all parts and executes their outputs, and its fuzz targets |
 //!
 //! # Driving a node
@@ -45,9 +45,10 @@
 //! the peer's key, and numbers links in ascending order. A peer has at most one link; a newer
 //! link replaces an older one.
 //!
-//! [`Now`] holds the monotonic time since the node started, for timers, and the wall clock, for
-//! the timestamps of writes. All random numbers come from one seed, so the same seed and the
-//! same inputs produce the same outputs.
+//! [`Now`] holds the monotonic time since the node started, for timers, and the [`NodeTime`], for
+//! the timestamps of writes. [`Node::handle_clock_step`] decides whether that time follows a step of
+//! the wall clock. All random numbers come from one seed, so the same seed and the same inputs
+//! produce the same outputs.
 //!
 //! # Hostile peers
 //!
@@ -59,6 +60,7 @@
 
 #![forbid(unsafe_code)]
 
+mod clock_steps;
 mod config;
 mod contacts;
 mod copies;
@@ -89,6 +91,7 @@ pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved a
 pub use barrel_members::Status;
 pub use barrel_ormap::map::{Config as MapConfig, DamagedKeys, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
+pub use clock_steps::NodeTime;
 pub use config::Config;
 pub use event::{
     CloseReason, Contact, CopiesError, Event, Output, Refusal, Standing, Table, Violation, Write,

@@ -78,6 +78,8 @@ pub(crate) struct LinkState {
     pub(crate) queue: SendQueue,
     /// The peer's greeting has arrived.
     pub(crate) greeted: bool,
+    /// The newest version of the gossip that both greetings have named.
+    pub(crate) version: Option<u16>,
     /// The address of this end and of the peer's, as the driver has reported them.
     pub(crate) ends: Option<(Bytes, Bytes)>,
     /// The peer has reported the same addresses, so no NAT or relay is in between.
@@ -204,6 +206,7 @@ impl Links {
                 link,
                 queue: SendQueue::default(),
                 greeted: false,
+                version: None,
                 ends: None,
                 is_direct: false,
                 neighbor: false,

@@ -28,6 +28,7 @@ mod syncing;
 mod trust;
 mod unread;
 mod usage;
+mod wall_clock;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
+use crate::clock_steps::StepVote;
 use crate::config::Config;
 use crate::contacts::Contacts;
 use crate::copies::Copies;
@@ -94,6 +96,7 @@ pub struct Node {
     members: Members<NodeId>,
     stores: Stores,
     clock: Clock,
+    step_vote: StepVote,
     links: Links,
     record_cache: RecordCache,
     /// The names of the peers that the previous incarnation has saved.
@@ -195,6 +198,7 @@ impl Node {
             contacts: Contacts::new(config.contact_retry, config.configured_contacts.clone()),
             exchanges: Exchanges::default(),
             copies: Copies::default(),
+            step_vote: StepVote::default(),
             dial_backs: DialBacks::default(),
             vacancy_reports: RateLimiter::default(),
             newcomers: Newcomers::default(),

@@ -21,6 +21,7 @@
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
 //! 129 ends      the address of the sender's end of the link and of the receiver's, each with a
 //!               length varint
+//! 130 clocks    answer u8, the sender's time u64 and its wall clock u64, in ms since 1970
 //!
 //! 1 greeting    "bp2p", oldest version u16, newest version u16, features u64,
 //!               length varint + record, and what newer versions add
@@ -72,11 +73,14 @@ pub use record::{
 pub(crate) use store::{Piece, decode_piece, encode_piece};
 pub(crate) use sync_message::{MAX_CLAIMS, MAX_SUMMARIES, MAX_WANT_RANGES, MAX_WANTS, SyncMessage};
 
-/// Oldest and newest version of this format that a node announces. All have the same frames, and the
-/// newest tells a record of this release from one of the previous. Version 3 is offered only so that its
+/// Oldest and newest version of this format that a node announces. The newest tells a record of this
+/// release from one of the previous. Version 3 is offered only so that its
 /// nodes send a greeting, which `older.rs` refuses. Without a common version they may close the link
 /// first, and could not be reported.
 pub const VERSIONS: (u16, u16) = (3, 5);
+
+/// The first version whose nodes answer [`Frame::Clocks`].
+pub(crate) const CLOCKS_SINCE: u16 = 5;
 
 /// The largest body of a broadcast.
 pub const MAX_BODY: usize = 1 << 20;
@@ -99,6 +103,13 @@ const MAGIC: [u8; 4] = *b"bp2p";
 pub(crate) struct Greeting {
     pub(crate) versions: (u16, u16),
     pub(crate) record: Bytes,
+}
+
+/// What the clocks of a node show, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Clocks {
+    pub(crate) time_ms: u64,
+    pub(crate) wall_ms: u64,
 }
 
 /// What a link carries.
@@ -127,6 +138,11 @@ pub(crate) enum Frame {
     },
     /// The addresses of the link as the sender knows them: its own, and the receiver's.
     Ends(Bytes, Bytes),
+    /// The clocks of the sender. Unless this is an answer, it asks for those of the receiver.
+    Clocks {
+        answer: bool,
+        clocks: Clocks,
+    },
     /// An unknown kind that may be ignored.
     Optional,
 }
@@ -161,8 +177,12 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
         Frame::Ends(sender, receiver) => {
             out.u8(129).blob(sender).blob(receiver);
         }
+        Frame::Clocks { answer, clocks } => {
+            out.u8(130).bool(*answer);
+            out.u64(clocks.time_ms).u64(clocks.wall_ms);
+        }
         Frame::Optional => {
-            out.u8(130);
+            out.u8(u8::MAX);
         }
     }
     let bytes = out.finish();
@@ -197,7 +217,14 @@ pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
             ahead_ms: from.varint()?,
         },
         129 => Frame::Ends(from.blob(MAX_END)?, from.blob(MAX_END)?),
-        130.. => return Ok(Frame::Optional),
+        130 => Frame::Clocks {
+            answer: from.bool()?,
+            clocks: Clocks {
+                time_ms: from.u64()?,
+                wall_ms: from.u64()?,
+            },
+        },
+        131.. => return Ok(Frame::Optional),
         _ => return Err(Malformed),
     };
     from.end()?;
@@ -274,7 +301,7 @@ mod tests {
 
     #[test]
     fn unknown_optional_kinds_are_accepted() {
-        for kind in 130..=u8::MAX {
+        for kind in 131..=u8::MAX {
             assert_eq!(
                 decode(Bytes::from(vec![kind, 1, 2, 3])),
                 Ok(Frame::Optional)
@@ -284,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_frame_over_the_limit_is_refused() {
-        let largest = vec![130; MAX_FRAME];
+        let largest = vec![u8::MAX; MAX_FRAME];
         assert_eq!(decode(Bytes::from(largest.clone())), Ok(Frame::Optional));
         assert_eq!(
             decode(Bytes::from([&largest[..], &[0]].concat())),
@@ -330,6 +357,12 @@ mod tests {
         #[test]
         fn a_digest_round_trips(answer: bool, digest: u128) {
             assert_frame_round_trips(&Frame::Digest { answer, digest });
+        }
+
+        #[test]
+        fn the_clocks_of_a_node_round_trip(answer: bool, time_ms: u64, wall_ms: u64) {
+            let clocks = Clocks { time_ms, wall_ms };
+            assert_frame_round_trips(&Frame::Clocks { answer, clocks });
         }
 
         #[test]

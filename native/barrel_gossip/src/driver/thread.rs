@@ -8,10 +8,10 @@ use barrel_quic::endpoint::Endpoint;
 use barrel_quic::seam::Code;
 use tokio::sync::mpsc;
 
-use super::{DiskOrCause, Driver, Input, clock};
+use super::{DiskOrCause, Driver, Input};
 use crate::keys::NodeKeys;
 use crate::persist::Disk;
-use crate::{GossipHooks, Notification, Settings, Shared};
+use crate::{GossipHooks, Notification, Settings, Shared, clock};
 
 /// That of the first gossip node in this VM. Presence outlasts a new endpoint.
 static FIRST_INCARNATION: OnceLock<u64> = OnceLock::new();
@@ -56,7 +56,7 @@ fn open_disk(settings: &mut Settings, shared: &Weak<Shared>) -> std::io::Result<
     }
     if settings.saved.is_none() {
         // An earlier gossip node on this endpoint may already have used the configured incarnation.
-        settings.saved.insert(Saved::default()).incarnation = clock::wall_ms();
+        settings.saved.insert(Saved::default()).incarnation = clock::read().time_ms();
     }
     let Some(shared) = shared.upgrade() else {
         return Ok(Err("the node is closing".into()));
@@ -88,7 +88,10 @@ async fn run_with_restarts(
     let first = *FIRST_INCARNATION.get_or_init(|| incarnation);
     settings.node.first_incarnation = Some(first.min(incarnation));
     // Nothing else runs on this thread yet. The inputs wait in their queue.
-    std::thread::sleep(hlc::start_delay(saved.clock_floor_ms, clock::wall_ms()));
+    std::thread::sleep(hlc::start_delay(
+        saved.clock_floor_ms,
+        clock::read().time_ms(),
+    ));
     let mut first_events = Vec::new();
     loop {
         settings.saved = Some(saved.clone());

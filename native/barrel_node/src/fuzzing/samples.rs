@@ -75,6 +75,11 @@ fn frames() -> Vec<Frame> {
     };
     let ends = Frame::Ends("192.0.2.1:9100".into(), "192.0.2.2:9100".into());
     let mut frames = vec![Frame::Greeting(greeting), clock, ends, Frame::Optional];
+    let clocks = crate::wire::Clocks {
+        time_ms: 1_700_000_000_000,
+        wall_ms: 1_700_003_600_000,
+    };
+    frames.extend([false, true].map(|answer| Frame::Clocks { answer, clocks }));
     frames.extend([false, true].map(|answer| Frame::Digest { answer, digest: 7 }));
     frames.extend(overlay().into_iter().map(|msg| {
         let records = vec![record_of(Peer::Outsider).bytes().clone()];

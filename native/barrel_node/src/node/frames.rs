@@ -71,6 +71,7 @@ impl Node {
             Frame::Copies(msg) => self.on_copies_message(now, peer, msg),
             Frame::Latest(stamp) => self.on_latest_stamp(now, peer, stamp),
             Frame::Clock { ahead_ms } => self.on_wrong_clock(peer, ahead_ms),
+            Frame::Clocks { answer, clocks } => self.on_clocks(now, peer, answer, clocks),
             Frame::Ends(theirs, ours) => {
                 if let Some(up) = self.links.up_mut(peer) {
                     up.is_direct = up.ends == Some((ours, theirs));
@@ -137,6 +138,7 @@ impl Node {
         }
         if let Some(up) = self.links.up_mut(peer) {
             up.greeted = true;
+            up.version = Some(ours.1.min(theirs.1));
         }
         self.copies.handle_greeting(now.mono);
         self.with_syncs(now, |syncs, cx| syncs.handle_greeting(cx, peer));

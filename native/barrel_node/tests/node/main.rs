@@ -4,6 +4,7 @@
 
 mod ages;
 mod backlog;
+mod clock_steps;
 mod closed_ports;
 mod cluster;
 mod convergence;
