@@ -59,7 +59,7 @@ init(#{name := Name, store := Store} = Options) ->
     Adapter = barrel_p2p_entity_adapter:find(Store),
     Spec = Options#{
         pid => self(),
-        started_at => os:system_time(millisecond),
+        started_at => barrel_p2p_clock:now(millisecond),
         adapter => Adapter,
         backend => Adapter:open(Name, Shared),
         table => Table,

@@ -51,7 +51,7 @@ start_link(Spec) ->
 %% the process has exited.
 -spec add(pid(), barrel_p2p_entity:name(), [finding()]) -> [key()].
 add(Sender, Name, Findings) ->
-    Now = os:system_time(second),
+    Now = barrel_p2p_clock:now(second),
     Rows = [{Key, {Now, Version}} || {Key, Version} <- Findings],
     [Key || {Key, _} <- store_rows(Rows, Name, Sender)].
 
@@ -137,7 +137,7 @@ remove_expired() ->
     Recent.
 
 is_expired(At) ->
-    At < os:system_time(second) - ?LISTED_S.
+    At < barrel_p2p_clock:now(second) - ?LISTED_S.
 
 %%%===================================================================
 %%% The successor

@@ -80,7 +80,7 @@ list(#{name := Name, adapter := Adapter} = Spec) ->
 %% @doc Returns those of the last hour.
 -spec list_recent() -> [loss()].
 list_recent() ->
-    list_since(os:system_time(millisecond) - timer:hours(1)).
+    list_since(barrel_p2p_clock:now(millisecond) - timer:hours(1)).
 
 list_since(Ms) ->
     Stored = [Adapter:list_losses(Spec, Ms) || #{adapter := Adapter} = Spec <- barrel_p2p_entity_stats:specs()],

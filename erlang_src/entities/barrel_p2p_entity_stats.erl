@@ -71,7 +71,8 @@ read(#{name := Name, partitions := Size, store := Store, adapter := Adapter, cou
     Responses = [gen_server:receive_response(Request, Deadline) || Request <- Requests],
     Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [Summary || {reply, Summary} <- Responses]),
     Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
-    HasFailed = erlang:system_time(second) - atomics:get(Counters, index(store_failed_at)) < ?RECENT_S,
+    FailedAt = atomics:get(Counters, index(store_failed_at)),
+    HasFailed = barrel_p2p_clock:now(second) - FailedAt < ?RECENT_S,
     #{label := Label} = Adapter:traits(Store),
     maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed}).
 
@@ -181,7 +182,7 @@ note_store_failure({_Kind, too_large}, _Spec) ->
 note_store_failure({_Kind, {unsupported_key, _Why}}, _Spec) ->
     ok;
 note_store_failure({Kind, _}, #{counters := Counters}) when Kind =:= save_failed; Kind =:= load_failed ->
-    atomics:put(Counters, index(store_failed_at), erlang:system_time(second));
+    atomics:put(Counters, index(store_failed_at), barrel_p2p_clock:now(second));
 note_store_failure(_Reason, _Spec) ->
     ok.
 
@@ -261,7 +262,7 @@ emit_counts(#{name := Name} = Spec) ->
 
 %% All keys fail together when their store does.
 warn_each_second(Counter, What, Fields, #{counters := Counters}) ->
-    Second = erlang:system_time(second),
+    Second = barrel_p2p_clock:now(second),
     case atomics:exchange(Counters, index(Counter), Second) of
         Second -> ok;
         _ -> barrel_p2p_log:report(warning, What, Fields)
