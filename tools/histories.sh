@@ -14,6 +14,9 @@
 # another build of the library: a directory with ebin and priv. HISTORIES_RELEASED names such a build
 # in place of the previous release. tools/with_ra.sh sets RA_LIBS.
 #
+# With Elixir, each build runs the Ecto store of the checkout that has its priv. A build that is in no
+# checkout runs the store of the previous release.
+#
 # Exits with 1 after a finding, with 2 for a wrong argument, and with 3 if this machine cannot run it.
 # The option --check-machine tests only the latter.
 set -euo pipefail
@@ -53,6 +56,18 @@ copy_library() {
     cp -RL "$1/ebin" "$1/priv" "$work/$2/barrel_p2p"
 }
 
+# compile_ecto_store LIBRARY NAME
+compile_ecto_store() {
+    local sources=integrations/elixir/lib/barrel_p2p checkout
+    checkout=$(dirname -- "$(realpath -- "$1/priv")")
+    if [ ! -d "$checkout/$sources" ]; then
+        checkout=$(bash "$root/tools/release_build.sh")/../../..
+    fi
+    mkdir -p "$work/$2/ecto_store/ebin"
+    elixirc -pa "$1/ebin" -pa "$work/ebin" -o "$work/$2/ecto_store/ebin" "$root/histories/shop/shop_repo.ex" \
+        "$checkout/$sources"/ecto_store.ex $(find "$checkout/$sources/ecto_store" -name '*.ex' ! -name migration.ex)
+}
+
 check_machine
 [ "${1:-}" != --check-machine ] || exit 0
 [ -f "$library/ebin/barrel_p2p.app" ] || fail 2 "barrel_p2p is not built in $library; run: make histories"
@@ -74,6 +89,16 @@ if [ -z "$PLAN" ] || grep -Eq '^[^#]*(install|build).*released' "${plans[@]}"; t
     released=${HISTORIES_RELEASED:-$(bash "$root/tools/release_build.sh")/barrel_p2p}
     [ -f "$released/ebin/barrel_p2p.app" ] || fail 2 "barrel_p2p is not built in $released"
     copy_library "$released" released
+fi
+if [ -z "$PLAN" ] || grep -Eq '^[^#]*database_entities' "${plans[@]}"; then
+    if command -v elixirc >/dev/null; then
+        mkdir "$work/elixir"
+        cp -RL "$(elixir -e 'IO.write(:code.lib_dir(:elixir))')" "$work/elixir/elixir"
+        compile_ecto_store "$library" current
+        [ -z "${released:-}" ] || compile_ecto_store "$released" released
+    elif [ -z "$PLAN" ]; then
+        echo "histories: without Elixir, the seeds leave out the database; to include it: sh tools/setup.sh elixir"
+    fi
 fi
 if [ -n "${RA_LIBS:-}" ]; then
     cp -RL "$RA_LIBS" "$work/ra"

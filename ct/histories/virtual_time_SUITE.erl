@@ -38,16 +38,20 @@ init_per_suite(Config) ->
 end_per_suite(_Config) ->
     ok.
 
-%% Plans with Raft run only below tools/with_ra.sh.
+%% Plans with Raft run only below tools/with_ra.sh, and those with a database only with Elixir.
 the_stored_plans_have_no_finding(Config) ->
     CanRun = fun(File) ->
         {ok, Plan} = history_plan:read(File),
-        os:getenv("RA_LIBS") =/= false orelse not lists:member(ra, history_plan:needs(Plan))
+        lists:all(fun is_present/1, history_plan:needs(Plan))
     end,
     Stored = filelib:wildcard(filename:join(test_os:source_root(), "histories/plans/*.plan")),
     [_ | _] = Files = lists:filter(CanRun, Stored),
     Output = run(Files, 0, Config),
     ?assertMatch({match, _}, re:run(Output, [$\n, integer_to_list(length(Files)), " passed, 0 failed"])).
+
+is_present(ra) -> os:getenv("RA_LIBS") =/= false;
+is_present(elixir) -> os:find_executable("elixirc") =/= false;
+is_present(released) -> true.
 
 a_plan_replays_exactly_and_its_seed_changes_the_timing(Config) ->
     Steps = [

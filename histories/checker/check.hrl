@@ -13,10 +13,12 @@
 -define(MERGE_MS, 20000).
 %% A silence of this length moves no work, and drops no voter.
 -define(BLIP_MS, 2500).
+%% A removal is kept for a node that is away, and `losses' lists a state, for this time.
+-define(WEEK_MS, (7 * 24 * 3600000)).
 %% Each limit is this many times as long on disks that need 400 ms for a sync.
 -define(SLOW_DISK_FACTOR, 2).
 
-%% The callback of a list has begun a request.
+%% The callback of a list or a counter has begun a request.
 -record(serving, {
     %% its place among all entries of the history
     position :: pos_integer(),
@@ -24,8 +26,11 @@
     %% the end of its callback
     returned :: integer(),
     host :: history_world:host(),
-    %% the state that it has found
-    ids :: [shop:id()]
+    %% the state that it has found, in a list or in a counter
+    ids = [] :: [shop:id()],
+    count = none :: non_neg_integer() | none,
+    %% what it does to that state; an increment counts as `append'
+    effect = none :: append | delete | none
 }).
 
 -record(request, {
@@ -75,6 +80,8 @@
     voters :: check_bounds:certainty(),
     servers :: check_bounds:certainty(),
     start :: check_bounds:certainty(),
+    %% whether each of its hosts has the replies of the database
+    has_database :: boolean(),
     %% whether its voters may go on without the consent of a majority, and without an operator
     may_force :: boolean()
 }).

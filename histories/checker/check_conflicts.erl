@@ -9,16 +9,14 @@
 -module(check_conflicts).
 
 %% API
--export([to_write/3, may_yield/3, is_reported/3]).
+-export([to_write/3, may_yield/3, is_reported/3, list_rows/3, is_past_listing/3]).
 
 -include("check.hrl").
 
 -type history() :: check_history:history().
 -type served() :: {#serving{}, #request{}}.
 
-%% `losses' lists a state for this time.
--define(LISTED_MS, (7 * 24 * 3600000)).
-%% Its times are whole seconds.
+%% The times of `losses' are whole seconds.
 -define(ROUNDING_MS, 1000).
 
 %% @doc A save waits for a second disk only if it reaches one.
@@ -78,17 +76,25 @@ has_majority({#serving{host = Host, ms = Ms}, Request}, History) ->
 %% @doc Whether `losses' has a lost update itself, or the key of an order that was undone. If more than
 %% its week has passed since a log entry has named the key, that entry is enough.
 -spec is_reported(#request{}, #episode{}, history()) -> boolean().
-is_reported(#request{subject = {Kind, Key} = List, began = Began} = Request, #episode{to = To}, History) ->
-    Rows = [
-        {Time - history_world:epoch_ms(), Ids}
-     || {Ms, _, {saw, losses, _, {ok, Listed}}} <- History#history.entries,
-        Ms =< To,
-        {Of, Time, Ids} <- Listed,
-        Of =:= List
+is_reported(#request{subject = List} = Request, Episode, History) ->
+    lists:any(fun(Row) -> is_row_of(Request, Row, History) end, list_rows(List, Episode, History)) orelse
+        is_past_listing(Request, Episode, History).
+
+%% @doc Returns the states of a key that `losses' has listed up to the end of an episode. Equal states
+%% occur as often as one listing has had them.
+-spec list_rows(shop_lists:name(), #episode{}, history()) -> [{Ms :: integer(), [shop:id()] | integer()}].
+list_rows(Name, #episode{to = To}, #history{entries = Entries}) ->
+    Listings = [
+        [{Time - history_world:epoch_ms(), State} || {Of, Time, State} <- Listed, Of =:= Name]
+     || {Ms, _, {saw, losses, _, {ok, Listed}}} <- Entries, Ms =< To
     ],
+    lists:foldl(fun(Rows, Known) -> Known ++ (Rows -- Known) end, [], Listings).
+
+%% @doc Whether the log has named the key of a request so long ago that `losses' may have dropped it.
+-spec is_past_listing(#request{}, #episode{}, history()) -> boolean().
+is_past_listing(#request{subject = {Kind, Key}, began = Began}, #episode{to = To}, History) ->
     Pattern = io_lib:format("a state of an entity is lost.*\\Q{~s,~b}\\E", [Kind, Key]),
-    lists:any(fun(Row) -> is_row_of(Request, Row, History) end, Rows) orelse
-        check_history:is_logged(Pattern, Began, To - ?LISTED_MS, History).
+    check_history:is_logged(Pattern, Began, To - ?WEEK_MS, History).
 
 is_row_of(#request{action = order, began = Began}, {Ms, _Ids}, History) ->
     Ms + ?ROUNDING_MS >= Began orelse check_timeline:had([clock], Began, ?FOR_EVER, History);

@@ -27,7 +27,7 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    Named = [kill, cut, pause, token, clock, full_disk, wait, no_quorum, no_majority, no_raft_majority],
+    Named = [kill, cut, pause, token, held_clock, full_disk, wait, no_quorum, no_majority, no_raft_majority],
     [{doctor, invents}, {doctor, keeps} | [{doctor_omits, Fault} || Fault <- Named]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
@@ -112,6 +112,7 @@ causes() ->
         ]},
         {{lacks, worker}, ?FAILURE_MS, [reminders_stalled, reminders_overdue, entities_stuck]},
         {failed_store, ?FAILURE_MS, [entity_store_fails, entities_failing]},
+        {failed_database, ?FAILURE_MS, [entity_store_fails, entities_failing]},
         {{lacks, servers}, ?STATE_MS, [raft_unavailable]},
         {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
         {slow_syncs, ?STATE_MS, [raft_slow_disk]},
@@ -129,7 +130,8 @@ causes() ->
             member_token_expiring, contact_refused, work_refused, work_awaits_renewal
         ]},
         {disputed_token, ?STATE_MS, [no_path]},
-        {{any, [clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, map_clock_ahead, map_future_entries]},
+        {{any, [clock]}, ?CHANNEL_MS, [map_clock_ahead, map_future_entries]},
+        {{any, [clock, held_clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, clock_not_followed]},
         {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
         {{any, [fatal_job]}, 0, [queue_job_deaths]},
         {{any, [bad_reminders]}, 0, [queue_set_aside, queue_node_failing]},
@@ -164,6 +166,8 @@ holds(failed_store, Host, From, To, History) ->
             false -> worker
         end,
     holds({lacks, Need}, Host, From, To, History) orelse had([full_disk], From, To, History);
+holds(failed_database, Host, From, To, History) ->
+    check_history:has(database_entities, History) andalso holds({lacks, database}, Host, From, To, History);
 %% A node whose clock is behind still admits a token that the others refuse.
 holds(disputed_token, _Host, From, To, History) ->
     had([token], From, To, History) andalso had([clock], From, To, History);
@@ -212,10 +216,12 @@ expect_fault(#fault{kind = token, hosts = [Host]} = Fault, Host, Ms, History) ->
         true -> [token_expired, token_revoked];
         false -> []
     end;
-expect_fault(#fault{kind = clock, hosts = [Host]} = Fault, Host, Ms, History) ->
+expect_fault(#fault{kind = Kind, hosts = [Host]} = Fault, Host, Ms, History) when
+    Kind =:= clock; Kind =:= held_clock
+->
     Offset = check_timeline:clock_error(Host, Ms, History),
     case Offset =/= 0 andalso has_healthy_peers(Fault, Ms, History) of
-        true -> [clock_skew, own_clock_skew];
+        true -> [clock_skew, own_clock_skew, clock_not_followed];
         false -> []
     end;
 expect_fault(#fault{kind = full_disk, hosts = [Host], from = From}, Host, Ms, History) ->
@@ -238,7 +244,7 @@ misses(Host, #life{host = Other, leaves = Leaves} = Life, #fault{from = From}, M
 
 %% A node learns of a revocation or of its wrong clock only from a healthy peer.
 has_healthy_peers(#fault{hosts = [Host], from = From} = Fault, Ms, History) ->
-    Disorder = [kill, cut, pair_cut, pause, skip, stop, forced_stop, token, clock, bad_set_up],
+    Disorder = [kill, cut, pair_cut, pause, skip, stop, forced_stop, token, clock, held_clock, bad_set_up],
     check_phases:holds(fun(#side{fit = Fit}) -> Fit -- [Host] =/= [] end, Host, From - 1, Ms, History) andalso
         check_timeline:find(Disorder, From - ?MERGE_MS, Ms, History) =:= [Fault].
 

@@ -7,7 +7,7 @@
 %%% <ul>
 %%% <li>`loss': nodes of the side were killed, paused or cut off, or their disks have filled.</li>
 %%% <li>`reunion': the side has met nodes that were working apart from it.</li>
-%%% <li>`trouble': a node has a wrong clock or no valid token, or no relay to a peer.</li>
+%%% <li>`trouble': a node has a wrong time or no valid token, or no relay to a peer.</li>
 %%% <li>`{regained, Need}': the side has lacked this until now.</li>
 %%% </ul>
 -module(check_duty).
@@ -22,13 +22,13 @@
 
 -type host() :: history_world:host().
 -type history() :: check_history:history().
--type need() :: member | disk | copies | worker | voters | servers.
+-type need() :: member | disk | copies | worker | voters | servers | database.
 -type shock() :: loss | reunion | trouble | {regained, need()}.
 -type scope() :: recovered | in_failover.
 %% `in_failover' also has the times after a loss, which may have spared a key.
 -type duties() :: #{{need(), host(), scope()} => [check_phases:period()]}.
 
--define(NEEDS, [member, disk, copies, worker, voters, servers]).
+-define(NEEDS, [member, disk, copies, worker, voters, servers, database]).
 %% The children have moved this long after a change of the workers.
 -define(MOVE_MS, 10000).
 -define(SMALL_CLUSTER, 8).
@@ -61,10 +61,18 @@ find_shocks(Kinds, Host, From, To, #history{shocks = Shocks} = History) ->
             [Shock || Shock <- Current, not ordsets:is_disjoint(Shock#shock.hosts, Peers)]
     end.
 
-%% @doc Whether the side of a host has a line or a disk that may delay it.
+%% @doc Whether the side of a host has a line, a disk or a step of a clock that may delay it.
 -spec is_slowed(host(), integer(), integer(), history()) -> boolean().
 is_slowed(Host, From, To, History) ->
-    had_on_side([blip, bridged_cut, bad_line, slow_disk, full_disk], Host, From - ?MOVE_MS, To, History).
+    had_on_side([blip, bridged_cut, bad_line, slow_disk, full_disk], Host, From - ?MOVE_MS, To, History) orelse
+        has_clock_step(Host, From - ?MOVE_MS, To, History).
+
+%% A step forward looks like a pause to its node, which then syncs once.
+has_clock_step(Host, From, To, History) ->
+    IsStep = fun(#fault{hosts = [Of], from = Start, to = End}) ->
+        (Start >= From orelse End =< To) andalso lists:member(Of, check_phases:peers(Host, From, To, History))
+    end,
+    lists:any(IsStep, check_timeline:find([held_clock], From, To, History)).
 
 -spec has_slow_disk(host(), integer(), integer(), history()) -> boolean().
 has_slow_disk(Host, From, To, History) ->
@@ -216,4 +224,6 @@ has(worker, #side{workers = Workers}, _History) ->
 has(voters, #side{voters = Voters} = Side, History) ->
     Voters =:= certain andalso has(worker, Side, History);
 has(servers, #side{servers = Servers} = Side, History) ->
-    Servers =:= certain andalso has(worker, Side, History).
+    Servers =:= certain andalso has(worker, Side, History);
+has(database, #side{has_database = HasDatabase} = Side, History) ->
+    HasDatabase andalso has(worker, Side, History).

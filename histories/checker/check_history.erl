@@ -11,9 +11,10 @@
 -module(check_history).
 
 %% API
--export([judge/2, probes/0, needs_ra/1]).
+-export([judge/2, probes/0, needs/1]).
 %% For the rules
 -export([verdict/4, is_acknowledged/1, is_logged/4, has/2, describe/1, group/2, successive/1]).
+-export([group_servings/2]).
 
 -export_type([history/0, kind/0, finding/0, verdicts/0, counts/0]).
 
@@ -34,6 +35,8 @@
     check_service,
     check_lists,
     check_stores,
+    check_counters,
+    check_database,
     check_memory,
     check_children,
     check_map,
@@ -64,9 +67,14 @@ judge(Plan, Entries) ->
 probes() ->
     lists:usort(lists:flatmap(fun(Rule) -> Rule:probes() end, ?RULES)).
 
--spec needs_ra(kind()) -> boolean().
-needs_ra({Subject, Problem}) ->
-    lists:any(fun(Word) -> string:find(atom_to_list(Word), "raft") =/= nomatch end, [Subject, Problem]).
+%% @doc Returns the optional software without which no seed reaches a probe.
+-spec needs(kind()) -> history_plan:software() | nothing.
+needs({Subject, Problem}) ->
+    case re:run(lists:concat([Subject, "/", Problem]), "raft|database|resend_statements|lose_replies", [{capture, first, list}]) of
+        {match, ["raft"]} -> ra;
+        {match, _OfDatabase} -> elixir;
+        nomatch -> nothing
+    end.
 
 derive(Plan, Entries) ->
     Lives = check_timeline:lives(Plan, Entries),
@@ -90,14 +98,27 @@ derive(Plan, Entries) ->
 requests(Entries, Lives) ->
     Replies = maps:from_list([{Id, {Ms, Result}} || {Ms, _, {reply, Id, Result}} <- Entries]),
     Worked = maps:from_list([{{Host, Id}, Ms} || {Ms, Host, {worked, Id}} <- Entries]),
+    Effects = list_effects(Entries),
     Served = [
-        {Id, #serving{
-            position = Position, ms = Ms, returned = maps:get({Host, Id}, Worked, Ms), host = Host, ids = Ids
-        }}
-     || {Position, {Ms, Host, {served, Id, Ids}}} <- lists:enumerate(Entries)
+        {Id, Found#serving{returned = maps:get({Host, Id}, Worked, Ms), effect = maps:get(Id, Effects, none)}}
+     || {Position, {Ms, Host, Fact}} <- lists:enumerate(Entries),
+        {Id, Found} <- to_serving(Fact, #serving{position = Position, ms = Ms, returned = Ms, host = Host})
     ],
     Servings = maps:groups_from_list(fun({Id, _}) -> Id end, fun({_, Serving}) -> Serving end, Served),
     [to_request(Entry, Replies, Servings, Lives) || {_, _, {request, _, _}} = Entry <- Entries].
+
+to_serving({served, Id, Ids}, Serving) -> [{Id, Serving#serving{ids = Ids}}];
+to_serving({counted, Id, Count}, Serving) -> [{Id, Serving#serving{count = Count}}];
+to_serving(_Fact, _Serving) -> [].
+
+%% The entity records it if a request for the tea finds nothing to change.
+list_effects(Entries) ->
+    Asked = maps:from_list([{Id, to_effect(Action)} || {_, _, {request, Id, {Action, _}}} <- Entries]),
+    maps:without([Id || {_, _, {unchanged, Id}} <- Entries], Asked).
+
+to_effect(Action) when Action =:= read; Action =:= crash -> none;
+to_effect(order) -> delete;
+to_effect(_Update) -> append.
 
 to_request({Ms, Host, {request, Id, {Action, Subject}}}, Replies, Servings, Lives) ->
     {Ended, Result} =
@@ -158,6 +179,15 @@ describe(#request{id = Id, host = Host, action = Action, subject = Subject, ende
 -spec group(pos_integer(), [Tuple]) -> [{term(), [Tuple, ...]}] when Tuple :: tuple().
 group(Position, Tuples) ->
     lists:sort(maps:to_list(maps:groups_from_list(fun(Tuple) -> element(Position, Tuple) end, Tuples))).
+
+%% @doc Returns the callbacks of each list and counter of these kinds, in the order in which they began.
+-spec group_servings([shop_lists:kind()], history()) -> [{shop_lists:name(), [{#serving{}, #request{}}]}].
+group_servings(Kinds, #history{requests = Requests}) ->
+    Served = [R || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)],
+    [
+        {Name, lists:sort([{Serving, Request} || Request <- OfName, Serving <- Request#request.servings])}
+     || {Name, OfName} <- group(#request.subject, Served)
+    ].
 
 %% @doc Pairs each item with the next.
 -spec successive([Item]) -> [{Item, Item}].

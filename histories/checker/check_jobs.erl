@@ -77,9 +77,12 @@ to_job(
         cancel = maps:get(Id, Cancels, none)
     }.
 
-%% A delay counts from the clock of the node that adds the job.
+%% A delay counts from the time of the node that adds the job.
 clock_lead_ms(#request{host = Host, began = Began}, History) ->
-    max(0, round(1000 * check_timeline:clock_error(Host, Began, History))).
+    case had([clock], [Host], Began, Began, History) of
+        true -> max(0, round(1000 * check_timeline:clock_error(Host, Began, History)));
+        false -> 0
+    end.
 
 judge(Problem, Holds, Ms, #job{queue = Queue, request = Request, runs = Runs}) ->
     Details = check_history:describe(Request),

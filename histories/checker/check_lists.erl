@@ -7,7 +7,7 @@
 -module(check_lists).
 
 %% API
--export([read_lists/1, list_servings/2, result_ids/2]).
+-export([read_lists/1, read_counters/1, list_servings/2, result_ids/2]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -32,37 +32,39 @@ verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
 
 %% @doc Returns the ids of each list that a node could read at the end of an episode.
 -spec read_lists(#episode{}) -> [{shop_lists:name(), [shop:id()]}].
-read_lists(#episode{lists = Results}) ->
-    lists:ukeysort(1, [{List, Ids} || {_Host, {ok, Lists}} <- Results, {List, {ok, Ids}} <- Lists]).
+read_lists(Episode) ->
+    [{List, Ids} || {List, Ids} <- read_states(Episode), is_list(Ids)].
+
+%% @doc Like {@link read_lists/1}, for the counters.
+-spec read_counters(#episode{}) -> [{shop_lists:name(), non_neg_integer()}].
+read_counters(Episode) ->
+    [{Counter, Count} || {Counter, Count} <- read_states(Episode), is_integer(Count)].
+
+read_states(#episode{lists = Results}) ->
+    lists:ukeysort(1, [{Name, State} || {_Host, {ok, Reads}} <- Results, {Name, {ok, State}} <- Reads]).
 
 %% @doc Returns the callbacks of each list of these kinds, in the order in which they began.
 -spec list_servings([shop_lists:kind()], check_history:history()) ->
     [{shop_lists:name(), [{#serving{}, #request{}}]}].
-list_servings(Kinds, #history{requests = Requests}) ->
-    Served = [
-        R
-     || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)
-    ],
-    [
-        {List, lists:sort([{Serving, Request} || Request <- OfList, Serving <- Request#request.servings])}
-     || {List, OfList} <- check_history:group(#request.subject, Served)
-    ].
+list_servings(Kinds, History) ->
+    All = check_history:group_servings(Kinds, History),
+    [Group || {Name, _Served} = Group <- All, not shop_counters:is_counter(Name)].
 
 %% @doc Returns the state that a callback leaves.
 -spec result_ids(#serving{}, #request{}) -> [shop:id()].
-result_ids(#serving{ids = Ids}, #request{action = Action}) when Action =:= read; Action =:= crash -> Ids;
-result_ids(_Serving, #request{action = order}) -> [];
-result_ids(#serving{ids = Ids}, #request{id = Id}) -> [Id | Ids].
+result_ids(#serving{effect = none, ids = Ids}, _Request) -> Ids;
+result_ids(#serving{effect = delete}, _Request) -> [];
+result_ids(#serving{effect = append, ids = Ids}, #request{id = Id}) -> [Id | Ids].
 
 judge_reads(#episode{read = Ms, lists = Results} = Episode) ->
-    Agreed = maps:from_list(read_lists(Episode)),
+    Agreed = maps:from_list(read_states(Episode)),
     Judge = fun
-        (Host, {List, {ok, Ids}}) ->
+        (Host, {List, {ok, State}}) ->
             Details = #{host => Host, list => List},
             [
                 verdict({lists, unreadable}, true, Ms, Details),
-                verdict({lists, reads_differ}, Ids =:= map_get(List, Agreed), Ms, Details),
-                verdict({lists, doubled_update}, Ids -- lists:usort(Ids) =:= [], Ms, Details)
+                verdict({lists, reads_differ}, State =:= map_get(List, Agreed), Ms, Details),
+                verdict({lists, doubled_update}, not has_doubles(State), Ms, Details)
             ];
         (Host, {List, {error, Why}}) ->
             verdict({lists, unreadable}, false, Ms, #{host => Host, list => List, reason => Why})
@@ -71,6 +73,9 @@ judge_reads(#episode{read = Ms, lists = Results} = Episode) ->
         [Judge(Host, Read) || {Host, {ok, Reads}} <- Results, Read <- Reads],
         [Judge(Host, {all, Error}) || {Host, {error, _} = Error} <- Results]
     ].
+
+has_doubles(Ids) when is_list(Ids) -> Ids -- lists:usort(Ids) =/= [];
+has_doubles(_Count) -> false.
 
 judge_origins(#episode{read = Ms} = Episode, Requests) ->
     Subjects = maps:from_list([
@@ -128,5 +133,7 @@ is_refusal({error, {start_failed, _}}) -> true;
 is_refusal({error, Reason}) -> lists:member(Reason, [noproc, overloaded]);
 is_refusal(_Result) -> false.
 
+expected_reply(#serving{count = Count} = Serving, _Request) when Count =/= none ->
+    check_counters:result_count(Serving);
 expected_reply(#serving{ids = Ids}, #request{action = order}) -> shop_lists:summarize(Ids);
 expected_reply(Serving, Request) -> shop_lists:summarize(result_ids(Serving, Request)).

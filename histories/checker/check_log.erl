@@ -62,7 +62,7 @@ causes() ->
         {"has met a second set of voters", force},
         {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
         {"the states of children end with this node", last_states},
-        {"save_failed|delete_failed|a cast to an entity has failed", failed_save},
+        {"save_failed|delete_failed|load_failed.*database|a cast to an entity has failed", failed_save},
         {"Node .* not responding", {any, [cut, pair_cut, pause, skip]}},
         {"a job is not repeated: three VMs", {any, [fatal_job, kill]}},
         {"a job is not repeated: several VMs", {any, ?SILENCES}},
@@ -79,11 +79,13 @@ causes() ->
 %% A save is repeated for as long as a request lasts.
 may_fail_saves(Text, Host, Ms, History) ->
     Need =
-        case matches(Text, "raft_entities") of
-            true -> servers;
-            false -> worker
+        case {matches(Text, "raft_entities"), matches(Text, "database_entities")} of
+            {true, _} -> servers;
+            {false, true} -> database;
+            {false, false} -> worker
         end,
-    not check_duty:is_owed(Need, Host, Ms - ?REQUEST_MS, Ms, History).
+    not check_duty:is_owed(Need, Host, Ms - ?REQUEST_MS, Ms, History) orelse
+        (Need =:= database andalso matches(Text, "conflict") andalso check_database:may_conflict(Ms, History)).
 
 %% @doc Whether a loss can have come to light in this period. That may be long after its fault, when a
 %% stopped node returns, but not after the next check.
@@ -104,7 +106,8 @@ has_states_in_memory(#history{plan = #{features := Features}}) ->
 
 %% Only a store that fails keeps a cast waiting.
 has_queued_casts(Ms, #history{plan = #{features := Features}} = History) ->
-    lists:member(raft_entities, Features) orelse check_timeline:had([full_disk], Ms, Ms, History).
+    lists:member(raft_entities, Features) orelse
+        check_timeline:had([full_disk, database_outage, lost_replies], Ms, Ms, History).
 
 %% @doc Whether a request on this host has failed for its disk, or the node has become unready for that.
 -spec has_failed_write(history_world:host(), integer(), integer(), check_history:history()) -> boolean().

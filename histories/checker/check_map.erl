@@ -5,7 +5,7 @@
 %%% arrive, or one that was not finished before that began. So a write with one copy returns with its disk.
 %%%
 %%% A removal is a write, and a failed write may have been made. Only a wrong clock changes the order. A
-%%% value that was written apart from its remover may outlast the removal, if the tombstone expires first.
+%%% value may outlast a later removal only if its writer stays apart from the remover for more than a week.
 -module(check_map).
 
 %% Rule
@@ -17,14 +17,14 @@
 
 %% A clock that was ahead may have pulled the stamps of other nodes along by this much.
 -define(DRIFT_MS, 500).
-%% The default of `tombstone_ttl_ms'.
+%% The default of `tombstone_ttl_ms', for which a tombstone stays in any case.
 -define(TOMBSTONE_MS, 3600000).
 
 -spec probes() -> [check_history:kind()].
 probes() ->
     [
         {map, Problem}
-     || Problem <- [lost_write, lost_lone_write, lost_removal, stale_read, value_never_written]
+     || Problem <- [lost_write, lost_lone_write, lost_removal, revived_key, stale_read, value_never_written]
     ].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
@@ -52,9 +52,12 @@ judge_key(Value, AllWrites, #episode{read = Read} = Episode, History) ->
             verdict({map, value_never_written}, IsWritten, Read, #{found => Value});
         [#request{began = Began} = Last | _] ->
             Details = maps:put(found, Value, check_history:describe(Last)),
-            verdict(
-                {map, name_loss(Last, History)}, is_current(Value, Writes, Binding, History), Began, Details
-            )
+            Problem =
+                case follows_a_distant_write(Last, Writes, History) of
+                    true -> revived_key;
+                    false -> name_loss(Last, History)
+                end,
+            verdict({map, Problem}, is_current(Value, Writes, Binding, History), Began, Details)
     end.
 
 judge_read(
@@ -97,6 +100,19 @@ list_removals(Since, Writes) ->
     [Removal || #request{action = remove, began = Began} = Removal <- Writes, Began >= Since].
 
 is_forgotten(#request{host = Remover, began = Began} = Removal, #request{host = Writer} = Earlier, History) ->
+    Partings = [min(To, Began) || {From, To} <- check_spread:list_linked(Remover, Writer, History), From < Began],
+    Limit = lists:max([0 | Partings]) + ?WEEK_MS,
+    Limit < History#history.ended andalso is_distant(Removal, Earlier, History) andalso
+        not check_spread:has_arrived(to_write(Removal, History), Writer, Limit, History).
+
+follows_a_distant_write(#request{action = remove, began = Began} = Removal, Writes, History) ->
+    Values = [Write || #request{action = Action} = Write <- Writes, Action =/= remove, Write#request.ended < Began],
+    lists:any(fun(Earlier) -> is_distant(Removal, Earlier, History) end, Values);
+follows_a_distant_write(_Write, _Writes, _History) ->
+    false.
+
+%% The remover need not have had the value, nor its writer the tombstone within `tombstone_ttl_ms'.
+is_distant(#request{host = Remover, began = Began} = Removal, #request{host = Writer} = Earlier, History) ->
     check_timeline:had([skip], Began, Began + ?TOMBSTONE_MS, History) andalso
         not check_spread:has_arrived(to_write(Earlier, History), Remover, Began, History) andalso
         not check_spread:has_arrived(to_write(Removal, History), Writer, Began + ?TOMBSTONE_MS, History).

@@ -12,6 +12,8 @@
 %%% </ul>
 -module(check_memory).
 
+%% API
+-export([is_logged/4, had_outage/3]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -131,17 +133,20 @@ judge_loss(
     Since = lists:min([Ms | [From || {_Cause, From} <- Causes]]),
     IsAllowed =
         Kind =:= singleton orelse lists:keymember(ended, 1, Causes) orelse has_rival(Last, Ids, Since, Walk),
-    Pattern = ["states? .*(is|are) lost.*\\b", atom_to_list(Kind), "\\b"],
     case {IsAllowed, had_outage(Ms, Read, History)} of
         {false, _} ->
             verdict({Kind, lost_update}, false, Ms, Details);
         {true, true} ->
             [];
         {true, false} ->
-            verdict(
-                {Kind, loss_not_reported}, check_history:is_logged(Pattern, Since, To, History), Ms, Details
-            )
+            verdict({Kind, loss_not_reported}, is_logged(Kind, Since, To, History), Ms, Details)
     end.
+
+%% @doc Whether a node has reported a loss of this kind of lists.
+-spec is_logged(shop_lists:kind(), From :: integer(), To :: integer(), check_history:history()) -> boolean().
+is_logged(Kind, From, To, History) ->
+    Pattern = ["states? .*(is|are) lost.*\\b", atom_to_list(Kind), "\\b"],
+    check_history:is_logged(Pattern, From, To, History).
 
 %% Returns what can have separated a request at `Ms' from the state of an earlier one, and when that began.
 list_causes(#serving{host = Host, ms = Since}, Ms, #walk{list = {Kind, _} = List, homes = Index}, History) ->
@@ -198,6 +203,8 @@ has_rival(#serving{host = Host, ids = Found}, [Id | _] = Lost, Since, #walk{serv
     end,
     lists:any(IsRival, Served).
 
+%% @doc Whether no node had workers at some time, so that none can report a loss.
+-spec had_outage(From :: integer(), To :: integer(), check_history:history()) -> boolean().
 had_outage(From, To, History) ->
     HasWorker = fun(#side{workers = Workers}) -> Workers =/= [] end,
     IsOutage = fun(#phase{from = Ms, sides = Sides}) ->

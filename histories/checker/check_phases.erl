@@ -140,6 +140,7 @@ to_side(Group, Ms, Open, #{quorum := Quorum, start := Start, may_force := MayFor
         voters = Quorum,
         servers = count_servers(hosts(Group), hosts(Replicas), Raft),
         start = Start,
+        has_database = not lists:any(fun(Life) -> has([database_outage, lost_replies], Life, Open) end, Group),
         may_force = MayForce
     }.
 

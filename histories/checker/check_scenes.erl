@@ -43,6 +43,11 @@ scenes() ->
         {twelve_nodes, fun(History) -> list_sides_of(12, History) end},
         {both_releases, fun list_mixed_lives/1},
         {deleted_entity, fun list_orders/1},
+        {statement_sent_twice_to_the_database, fun(History) -> list_fates(closed_after_commit, History) end},
+        {lost_reply_of_the_database, fun(History) -> list_fates(reply_lost, History) end},
+        {database_for_one_side, fun list_sides_with_the_database/1},
+        {equal_counters, fun list_equal_counters/1},
+        {short_step_forward, fun list_short_steps/1},
         {listed_loss, fun list_losses/1},
         {woken_channel, fun list_wakes/1},
         {raft_snapshot, fun list_snapshots/1}
@@ -50,6 +55,36 @@ scenes() ->
 
 list_orders(#history{requests = Requests}) ->
     [Order || #request{action = order, result = {ok, _}} = Order <- Requests].
+
+list_short_steps(#history{faults = Faults} = History) ->
+    [
+        Fault
+     || #fault{kind = held_clock, hosts = [Host], from = From, to = To} = Fault <- Faults,
+        check_timeline:clock_error(Host, From, History) * 1000 > To - From
+    ].
+
+list_fates(Fate, #history{entries = Entries}) ->
+    [Host || {_, _, {database, Recorded, Host}} <- Entries, Recorded =:= Fate].
+
+list_sides_with_the_database(#history{phases = Phases}) ->
+    [
+        Phase
+     || #phase{sides = Sides} = Phase <- Phases,
+        lists:usort([HasDatabase || #side{has_database = HasDatabase} <- Sides]) =:= [false, true]
+    ].
+
+%% At a heal, the last increments on two hosts have left the same count in a map.
+list_equal_counters(#history{faults = Faults} = History) ->
+    [
+        Counter
+     || {Counter, Served} <- check_counters:list_servings([map_entities], History),
+        #fault{kind = cut, from = From, to = To} <- Faults,
+        has_equal_counts([S || {#serving{ms = Ms, effect = append} = S, _} <- Served, Ms > From, Ms < To])
+    ].
+
+has_equal_counts(Increments) ->
+    Last = maps:from_list([{Host, Count} || #serving{host = Host, count = Count} <- Increments]),
+    map_size(Last) > 1 andalso length(lists:usort(maps:values(Last))) =:= 1.
 
 list_losses(#history{entries = Entries}) ->
     [Row || {_, _, {saw, losses, _, {ok, Rows}}} <- Entries, Row <- Rows].

@@ -35,7 +35,7 @@ probes() ->
      || Feature <- [map, jobs, reminders | Lists],
         Problem <- [fails_without_fault, fails_on_majority, late_reply]
     ] ++
-        [{Feature, fails_in_failover} || Feature <- [map_entities, memory_entities, ring, map]] ++
+        [{Feature, fails_in_failover} || Feature <- [map_entities, database_entities, memory_entities, ring, map]] ++
         [{Feature, fails_on_minority} || Feature <- [map, reminders | Lists -- [raft_entities, singleton]]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
@@ -89,8 +89,9 @@ has_failed(#request{result = {error, planned_crash}, action = Action, subject = 
     Action =/= crash andalso shop_lists:is_entity(Kind);
 has_failed(#request{result = {error, {shutdown, bad_version}}}) ->
     false;
+%% `check_database' demands a cause for each conflict.
 has_failed(Request) ->
-    not check_history:is_acknowledged(Request).
+    not check_history:is_acknowledged(Request) andalso not check_database:is_refused(Request).
 
 feature(#request{subject = {Kind, _Key}}) -> Kind;
 feature(#request{action = job}) -> jobs;
@@ -99,20 +100,29 @@ feature(#request{action = Action}) when Action =:= reminder; Action =:= cancel_r
 feature(#request{}) -> map.
 
 needs(#request{subject = {raft_entities, _}}) -> [servers];
+needs(#request{subject = {database_entities, _}}) -> [database];
 needs(#request{subject = {singleton, _}}) -> [voters];
 needs(#request{subject = {_Kind, _}}) -> [worker];
 needs(#request{action = cancel_job}) -> [voters];
 needs(#request{action = Action}) when Action =:= put; Action =:= remove; Action =:= job -> [copies];
 needs(#request{}) -> [disk].
 
-limit(#request{host = Host, began = Began, ended = Ended}, History) ->
+limit(#request{host = Host, began = Began, ended = Ended} = Request, History) ->
     To = min(Ended, Began + ?REPLY_MS),
     MayWait =
-        check_duty:has_moves(Host, Began, To, History) orelse check_duty:is_slowed(Host, Began, To, History),
+        check_duty:has_moves(Host, Began, To, History) orelse
+            check_duty:is_slowed(Host, Began, To, History) orelse
+            may_reconnect(Request, To, History),
     case MayWait of
         true -> check_duty:allow(?SLOW_REPLY_MS, Host, Began, To, History);
         false -> ?REPLY_MS
     end.
+
+may_reconnect(#request{subject = {database_entities, _}, host = Host, began = Began}, To, History) ->
+    Peers = check_phases:peers(Host, Began, To, History),
+    check_timeline:had([database_resends], Peers, Began - ?REPLY_MS, To, History);
+may_reconnect(_Request, _To, _History) ->
+    false.
 
 %% On slow disks, a request also waits for the saves before it, and for those of the keys that they call.
 queue_ms(

@@ -1,22 +1,25 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An entity in Raft or in a map finds each confirmed update and no item of a confirmed order, in
-%%% every request and at each check. {@link check_conflicts} has the exceptions of a map.
+%%% @doc An entity in Raft, a database or a map finds each confirmed update and no item of a confirmed order,
+%%% in every request and at each check. That includes the requests that change nothing, so none of them
+%%% acknowledges the removal of tea which it has missed. {@link check_conflicts} has the exceptions of a map.
 %%%
-%%% An update is confirmed by its reply, or by that of any request that has seen it. With Raft, each later
-%%% request must see it, and only the side with most servers answers. With a map, each request on a node
-%%% that {@link check_spread:must_see/4} the write must.
+%%% An update is confirmed by its reply, or by that of any request that has seen it. With Raft or a
+%%% database, each later request must see it, and no two orders take the same item. Only the side with most
+%%% Raft servers answers. With a map, each request on a node that {@link check_spread:must_see/4} the write must.
 -module(check_stores).
 
 %% API
--export([need/1]).
+-export([need/1, must_see/4, is_kept/4]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
 -include("check.hrl").
 
 -import(check_history, [verdict/4, is_acknowledged/1]).
+
+-define(KINDS, [map_entities, raft_entities, database_entities]).
 
 %% A confirmed update or order.
 -record(change, {
@@ -31,12 +34,14 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    Both = [stale_reply, lost_update, deleted_state_returned],
-    [{map_entities, Problem} || Problem <- [loss_not_reported, update_not_merged | Both]] ++
-        [{raft_entities, Problem} || Problem <- [minority_answered, survived_restore | Both]].
+    All = [stale_reply, lost_removal, lost_update, deleted_state_returned],
+    [{map_entities, Problem} || Problem <- [loss_not_reported, update_not_merged | All]] ++
+        [{raft_entities, Problem} || Problem <- [minority_answered, survived_restore, ordered_twice | All]] ++
+        [{database_entities, Problem} || Problem <- [ordered_twice | All]].
 
 -spec need(shop_lists:kind()) -> check_duty:need().
 need(raft_entities) -> servers;
+need(database_entities) -> database;
 need(singleton) -> voters;
 need(_Kind) -> worker.
 
@@ -46,7 +51,7 @@ verdicts(#history{episodes = Episodes, requests = Requests} = History) ->
     [
         [
             judge_list(List, Served, Ends, History)
-         || {List, Served} <- check_lists:list_servings([map_entities, raft_entities], History)
+         || {List, Served} <- check_lists:list_servings(?KINDS, History)
         ],
         [judge_minority(Request, History) || #request{subject = {raft_entities, _}} = Request <- Requests]
     ].
@@ -59,8 +64,22 @@ judge_list({Kind, _Key} = List, Served, Ends, History) ->
             judge_reply(Serving, Request, Changes, History)
          || {Serving, #request{result = {ok, _}} = Request} <- Served
         ],
-        [judge_fate(Change, States, History) || Change <- Changes]
+        [judge_fate(Change, States, History) || Change <- Changes],
+        judge_orders(Kind, Served, History)
     ].
+
+judge_orders(map_entities, _Served, _History) ->
+    [];
+judge_orders(Kind, Served, History) ->
+    Orders = [Pair || {#serving{ids = [_ | _]}, #request{action = order, result = {ok, _}}} = Pair <- Served],
+    [judge_order(Kind, Earlier, Later, History) || {Earlier, Later} <- check_history:successive(Orders)].
+
+judge_order(Kind, {#serving{ids = Taken} = Serving, Earlier}, {#serving{ids = Ids}, Later}, History) ->
+    #request{began = Began, ended = Ended} = Later,
+    case is_kept(Kind, check_conflicts:to_write(Serving, Earlier, History), Ended, History) of
+        true -> verdict({Kind, ordered_twice}, Ids -- Taken =:= Ids, Began, check_history:describe(Later));
+        false -> []
+    end.
 
 judge_minority(#request{action = cast}, _History) ->
     [];
@@ -77,9 +96,12 @@ judge_minority(#request{host = Host, began = Began, ended = Ended} = Request, Hi
 %%%===================================================================
 
 list_changes(Kind, Served, History) ->
-    Writes = [Pair || {_, #request{action = Action}} = Pair <- Served, Action =/= read, Action =/= crash],
+    Writes = [Pair || {#serving{effect = Effect}, _Request} = Pair <- Served, Effect =/= none],
     Witnesses = first_with_id([Pair || {_, #request{result = {ok, _}}} = Pair <- Served]),
-    Orders = first_with_id([Pair || {_, #request{action = order}} = Pair <- Served]),
+    Orders = first_with_id([
+        Pair
+     || {_, #request{action = order} = Order} = Pair <- Served, not check_database:is_refused(Order)
+    ]),
     ToChange = fun({_Serving, #request{id = Id} = Request} = Pair, {Confirmation, Write}) ->
         #change{
             request = Request,
@@ -132,36 +154,52 @@ judge_reply(#serving{position = Position, ids = Ids} = Serving, Request, Changes
         Ordered >= Position
     ],
     {Reflected, Missed} = lists:partition(fun(Change) -> is_reflected(Change, Present) end, Earlier),
-    IsOwed = fun(Change) -> must_see(Change, Serving, Request, History) end,
-    case lists:search(IsOwed, Missed) of
+    IsOwed = fun(#change{write = Write}) -> must_see(Write, Serving, Request, History) end,
+    case lists:search(IsOwed, list_removable(Request, Missed) ++ Missed) of
         {value, #change{request = Cause} = Change} ->
             Details = (check_history:describe(Request))#{
                 on => Serving#serving.host, misses => check_history:describe(Cause)
             },
-            [{{Kind, name_miss(Change, Ids)}, Began, Details}];
+            [{{Kind, name_miss(Change, Serving, Request)}, Began, Details}];
         false ->
+            Latest = lists:sublist(lists:reverse(Reflected), 1),
             [
-                {held, {Kind, stale_reply}}
-             || Change <- lists:sublist(lists:reverse(Reflected), 1), IsOwed(Change)
+                [{held, {Kind, stale_reply}} || Change <- Latest, IsOwed(Change)],
+                [{held, {Kind, lost_removal}} || Change <- list_removable(Request, Latest), IsOwed(Change)]
             ]
     end.
+
+list_removable(#request{action = remove_tea}, Changes) ->
+    [Change || #change{request = #request{action = add_tea}} = Change <- Changes];
+list_removable(_Request, _Changes) ->
+    [].
 
 is_reflected(#change{request = #request{action = order}, serving = #serving{ids = Ids}}, Present) ->
     not lists:any(fun(Id) -> is_map_key(Id, Present) end, Ids);
 is_reflected(#change{request = #request{id = Id}}, Present) ->
     is_map_key(Id, Present).
 
-name_miss(#change{request = #request{action = order}}, _Ids) -> deleted_state_returned;
-name_miss(_Update, []) -> looks_new;
-name_miss(_Update, _Ids) -> stale_reply.
+name_miss(#change{request = #request{action = Missed}}, #serving{ids = Ids, effect = Effect}, Request) ->
+    case {Missed, Request#request.action, Effect, Ids} of
+        {order, _, _, _} -> deleted_state_returned;
+        {add_tea, remove_tea, none, _} -> lost_removal;
+        {_, _, _, []} -> looks_new;
+        _ -> stale_reply
+    end.
 
-must_see(
-    #change{write = Write}, #serving{host = Host, ms = Ms}, #request{subject = {map_entities, _}}, History
-) ->
+%% @doc Whether the callback of a request must find a confirmed write.
+-spec must_see(#write{}, #serving{}, #request{}, check_history:history()) -> boolean().
+must_see(Write, #serving{host = Host, ms = Ms}, #request{subject = {map_entities, _}}, History) ->
     check_spread:must_see(Write, Host, Ms, History);
-must_see(#change{write = Write}, _Serving, #request{began = Began, ended = Ended}, History) ->
-    Write#write.ended < Began andalso restore(Write, Ended, History) =:= keeps andalso
-        not has_lost_raft_majority(Write#write.began, Ended, History).
+must_see(Write, _Serving, #request{subject = {Kind, _}, began = Began, ended = Ended}, History) ->
+    Write#write.ended < Began andalso is_kept(Kind, Write, Ended, History).
+
+%% @doc Whether no restore and no loss of disks can have taken a write from its store, up to a time.
+-spec is_kept(shop_lists:kind(), #write{}, Ms :: integer(), check_history:history()) -> boolean().
+is_kept(raft_entities, #write{began = Began} = Write, Ms, History) ->
+    restore(Write, Ms, History) =:= keeps andalso not has_lost_raft_majority(Began, Ms, History);
+is_kept(_Kind, _Write, _Ms, _History) ->
+    true.
 
 %%%===================================================================
 %%% What each check finds
@@ -189,6 +227,9 @@ judge_fate(Change, [{Episode, Ids} | Later], History) ->
             judge_store(Change, lost, Episode, History)
     end.
 
+judge_store(#change{request = #request{subject = {database_entities, _}} = Request}, Fate, _Episode, _History) ->
+    Details = check_history:describe(Request),
+    verdict({database_entities, name_loss(Request)}, Fate =:= kept, Request#request.began, Details);
 judge_store(
     #change{request = #request{subject = {raft_entities, _}} = Request, write = Write}, Fate, Episode, History
 ) ->

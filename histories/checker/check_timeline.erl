@@ -30,6 +30,9 @@
     | bridged_cut
     | bad_line
     | slow_disk
+    | database_resends
+    %% a wrong wall clock that its node does not follow
+    | held_clock
     %% disorder
     | kill
     | cut
@@ -38,6 +41,8 @@
     | skip
     | full_disk
     | disk_trial
+    | database_outage
+    | lost_replies
     | clock
     | token
     | no_token
@@ -50,6 +55,8 @@
     | missing.
 
 -define(BUSY_MS, 25000).
+%% Each replaces the fault of the one before.
+-define(DATABASE_VERBS, [cut_database, resend_statements, lose_replies, heal_database]).
 %% A node takes work again when its disk has worked for this time.
 -define(DISK_TRIAL_MS, 10000).
 
@@ -78,6 +85,9 @@ find(Kinds, Hosts, From, To, History) ->
 %% @doc Returns the error of the wall clock of a host at a time.
 -spec clock_error(host(), Ms :: integer(), check_history:history()) -> Seconds :: number().
 clock_error(Host, Ms, #history{entries = Entries}) ->
+    find_clock_error(Host, Ms, Entries).
+
+find_clock_error(Host, Ms, Entries) ->
     lists:last([0 | [Seconds || {At, Of, {did, clock, [Seconds]}} <- Entries, Of =:= Host, At =< Ms]]).
 
 -spec had([kind()], From :: integer(), To :: integer(), check_history:history()) -> boolean().
@@ -151,7 +161,8 @@ find_until(Limit, Host, Tags, Entries) ->
 faults(All, Lives) ->
     Entries = lists:filter(fun is_of_plan/1, All),
     Planned = list_planned(Entries, []),
-    Faults = [refine(Fault, Planned -- [Fault], Lives) || Fault <- Planned],
+    Refined = [refine(Fault, Planned -- [Fault], Lives) || Fault <- Planned],
+    Faults = [add_aftermath(Fault, Entries) || Fault <- Refined],
     Trials = [to_disk_trial(Fault, Entries) || #fault{kind = full_disk} = Fault <- Faults],
     BadStarts = [
         {Hosts, To}
@@ -222,7 +233,13 @@ classify({did, fill, _}, _) ->
     {full_disk, [free, restore]};
 classify({did, slow_disk, _}, _) ->
     {slow_disk, [fast_disk]};
-classify({did, clock, [Seconds]}, _) when Seconds /= 0 -> {clock, {[clock], max(0, Seconds) * 1000}};
+classify({did, cut_database, _}, _) ->
+    {database_outage, ?DATABASE_VERBS};
+classify({did, resend_statements, _}, _) ->
+    {database_resends, ?DATABASE_VERBS};
+classify({did, lose_replies, _}, _) ->
+    {lost_replies, ?DATABASE_VERBS};
+classify({did, clock, [Seconds]}, _) when Seconds /= 0 -> {clock, [clock]};
 classify({did, Verb, _}, _) when Verb =:= expire; Verb =:= revoke -> {token, [renew]};
 classify({did, start_without_token, _}, _) ->
     {no_token, [exited]};
@@ -259,7 +276,6 @@ direction({did, Verb, _}) when Verb =:= deaf; Verb =:= mute -> one_way;
 direction(_Fact) -> both.
 
 resolve_end(Length, Ms, _Host, _Later) when is_integer(Length) -> Ms + Length;
-resolve_end({Tags, Aftermath}, _Ms, Host, Later) -> find_end(Host, Tags, Later) + Aftermath;
 resolve_end(Tags, _Ms, Host, Later) -> find_end(Host, Tags, Later).
 
 find_end(Host, Tags, Entries) ->
@@ -296,7 +312,28 @@ refine(#fault{kind = Kind, from = From, to = To} = Fault, Others, _Lives) when K
         true -> Fault#fault{kind = blip};
         false -> Fault
     end;
+%% A running node keeps its time while it has a member that does not show the new one. Tokens are
+%% judged by the wall clock.
+refine(#fault{kind = clock, hosts = [Host], from = From, to = To} = Fault, Others, Lives) ->
+    Concerned = [Life || Life <- Lives, Life#life.from =< To, Life#life.to >= From],
+    {Own, Peers} = lists:partition(fun(Life) -> Life#life.host =:= Host end, Concerned),
+    HasJoined = fun(#life{ready = Ready}) -> Ready + ?SPREAD_MS < From end,
+    IsHeld =
+        lists:all(HasJoined, Own) andalso
+            lists:any(fun(Peer) -> HasJoined(Peer) andalso Peer#life.leaves >= To end, Peers) andalso
+            not lists:keymember(released, #life.version, Concerned) andalso
+            overlapping([clock, token, skip], From, To, Others) =:= [],
+    case IsHeld of
+        true -> Fault#fault{kind = held_clock};
+        false -> Fault
+    end;
 refine(Fault, _Others, _Lives) ->
+    Fault.
+
+%% The writes of a node whose time was ahead lie in the future until the other clocks reach them.
+add_aftermath(#fault{kind = clock, hosts = [Host], from = From, to = To} = Fault, Entries) ->
+    Fault#fault{to = To + max(0, find_clock_error(Host, From, Entries)) * 1000};
+add_aftermath(Fault, _Entries) ->
     Fault.
 
 is_alone(#fault{from = From, to = To}, Kinds, Others) ->

@@ -13,8 +13,8 @@
 
 -type host() :: history_world:host().
 -type need() ::
-    spare_disk | room | peers | two_nodes | few_nodes | five_nodes | extra_host | volumes | no_raft | large
-    | shop:feature().
+    spare_disk | room | peers | two_nodes | few_nodes | five_nodes | extra_host | volumes | no_raft | no_merge
+    | large | shop:feature().
 %% `large' stands for entities that fill many chunks of a sync.
 
 -define(MAX_NODES, 12).
@@ -66,6 +66,7 @@ has(five_nodes, #cluster{hosts = Hosts}) -> length(Hosts) >= 5;
 has(extra_host, #cluster{hosts = Hosts} = Cluster) -> Hosts =/= contacts(Cluster) andalso length(Hosts) > 3;
 has(volumes, Cluster) -> not has(pods, Cluster);
 has(no_raft, Cluster) -> not has(raft_entities, Cluster);
+has(no_merge, Cluster) -> not has(merge, Cluster);
 has(Feature, #cluster{features = Features}) -> lists:member(Feature, Features).
 
 -spec spend([need()], cluster()) -> cluster().

@@ -41,25 +41,26 @@ kinds(orderly) ->
 kinds(single) ->
     faults() ++
         [replaced_kills, cut_off_growth, slow_failover, raft_replace, raft_restore, partial_start] ++
-        [growing_halves, growing_pair, killed_surplus, staggered_power_off];
+        [growing_halves, growing_pair, killed_surplus, staggered_power_off, late_removals];
 kinds(overlapping) ->
     faults() ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_power_off, all_stop, all_in_turn] ++
         [no_token, no_dir, no_address, restore, no_volume, expiry, fatal_job] ++
-        [surge, growing_halves, killed_surplus] ++
+        [surge, growing_halves, killed_surplus, late_removals] ++
         [days, days, failing_host, failing_host, failing_host].
 
 faults() ->
     [kill, kill, power_loss, pause, cut, cut, long_cut, deaf, mute, pair, blip, bad_line] ++
-        [full_disk, slow_disk, clock_step, revocation] ++
+        [full_disk, slow_disk, clock_step, clock_jump, revocation] ++
         [fault_in_move, fault_in_stop, fault_in_heal, fault_in_sync, fault_in_start] ++
-        [growth_in_cut, raft_catch_up].
+        [growth_in_cut, raft_catch_up, busy_sides] ++
+        [database_outage, broken_connections, database_fault_in_cut].
 
 -spec needs(atom()) -> [history_cluster:need()].
 needs(Kind) when Kind =:= wipe; Kind =:= restore; Kind =:= deploy_empty -> [spare_disk, volumes];
 needs(Kind) when Kind =:= grow; Kind =:= scale_up; Kind =:= client -> [room];
 needs(Kind) when Kind =:= pair; Kind =:= fault_in_heal; Kind =:= fault_in_start -> [peers];
-needs(Kind) when Kind =:= clock_step; Kind =:= revocation -> [peers, volumes];
+needs(Kind) when Kind =:= clock_step; Kind =:= clock_jump; Kind =:= revocation -> [peers, volumes];
 needs(long_cut) ->
     [peers, few_nodes, messages];
 needs(full_disk) ->
@@ -70,6 +71,13 @@ needs(raft_replace) ->
     [raft_entities, spare_disk];
 needs(raft_catch_up) ->
     [raft_entities, large, peers];
+needs(Kind) when Kind =:= database_outage; Kind =:= broken_connections -> [database_entities];
+needs(database_fault_in_cut) ->
+    [database_entities, peers];
+needs(busy_sides) ->
+    [map_entities, no_merge, peers, volumes];
+needs(late_removals) ->
+    [map, map_entities, peers, volumes];
 needs(fault_in_sync) ->
     [map_entities, large, peers];
 needs(fault_in_move) ->
@@ -250,6 +258,25 @@ steps(blip, Host, Cluster) ->
     {[Fail, {wait, [pick([0.3, 1, 2])]}, Recover], []};
 steps(bad_line, Host, _Cluster) ->
     {[{bad_line, [Host]}], [{good_line, [Host]}]};
+%% The sides take turns, so each has old states, and both add the same to their counters.
+steps(busy_sides, Host, Cluster) ->
+    {[{cut, [Host]}, {wait, [12]}, take_turns(Host, Cluster)], [{heal, []}]};
+%% The database fails, for some hosts or for all
+steps(database_outage, _Host, Cluster) ->
+    Hosts = pick([sample(1, hosts(Cluster)), hosts(Cluster)]),
+    {[{cut_database, Hosts}, {wait, [pick([0.5, 5])]}, rush(Cluster)], [{heal_database, Hosts}]};
+steps(broken_connections, _Host, Cluster) ->
+    Hosts = hosts(Cluster),
+    Rounds = [[{Verb, Hosts}, burst(Cluster), {wait, [5]}] || Verb <- shuffle([resend_statements, lose_replies])],
+    {Rounds, [{heal_database, Hosts}]};
+%% Both sides write while statements are repeated. One side then loses the database.
+steps(database_fault_in_cut, Host, Cluster) ->
+    Hosts = hosts(Cluster),
+    Both = [Host, pick(Hosts -- [Host])],
+    Split = [{cut, [Host]}, {wait, [16]}, take_turns(Host, Cluster)],
+    Races = [{resend_statements, Hosts}, {burst, Both}, {wait, [3]}, {burst, Both}, moment(150)],
+    Outage = {cut_database, pick([[Host], Hosts -- [Host]])},
+    {[Split, Races, Outage], shuffle([{heal, []}, {heal_database, Hosts}])};
 %% A fault interrupts something
 steps(fault_in_move, Host, Cluster) ->
     Move = [{stop, [Host]}, {start, [Host]}, {ready, [Host]}, burst(Cluster), moment(1000)],
@@ -310,6 +337,9 @@ steps(no_address, Host, _Cluster) ->
     {[{stop, [Host]}, {start_without_address, [Host]}], [{stop, [Host]}, {start, [Host]}]};
 steps(clock_step, Host, _Cluster) ->
     {[{clock, [Host, pick([-1, 1]) * pick([2, 40, 2 * ?HOUR])]}], [{clock, [Host, 0]}]};
+steps(clock_jump, Host, Cluster) ->
+    Jump = [{clock, [Host, pick([40, ?HOUR, 24 * ?HOUR])]}, {burst, [Host]}, {wait, [pick([1, 5])]}],
+    {[Jump, burst(Cluster), {clock, [Host, 0]}], []};
 steps(expiry, _Host, Cluster) ->
     Victims = sample(rand:uniform(length(hosts(Cluster))), hosts(Cluster)),
     {[{expire, Victims}, {wait, [15]}], [[{renew, [Victim]}, {wait, [1]}] || Victim <- Victims]};
@@ -320,6 +350,15 @@ steps(days, Host, Cluster) ->
     {Fail, Recover} = steps(pick([cut, cut, kill, stop, pause, deaf, mute]), Host, Cluster),
     Skips = [{skip, [2 * ?HOUR]}, {wait, [35]}, {skip, [pick([25, 72, 200]) * ?HOUR]}, {wait, [90]}],
     {[Fail, {wait, [pick([20, 100])]}, Skips], Recover};
+%% A node that is cut off renews keys, which the others then remove. They may be deployed before the
+%% heal, which comes within a week.
+steps(late_removals, Host, Cluster) ->
+    Others = hosts(Cluster) -- [Host],
+    Renewal = [{stock, [Host]}, {wait, [2]}, {cut, [Host]}, {wait, [pick([1, 16])]}, {stock, [Host]}],
+    Removal = [{wait, [16]}, {clear, [pick(Others)]}, {wait, [3]}, {skip, [2 * ?HOUR]}, {wait, [35]}],
+    Deploys = pick([[], [[{stop, [Other]}, bring_up(Other)] || Other <- sample(3, Others)]]),
+    Days = pick([[], [{skip, [pick([25, 72, 160]) * ?HOUR]}, {wait, [90]}]]),
+    {[Renewal, Removal, shuffle([Deploys, Days])], [{heal, []}]};
 %% All nodes end
 steps(all_kill, _Host, Cluster) ->
     {[{kill, hosts(Cluster)}, cold_start(Cluster)], []};
@@ -364,6 +403,10 @@ burst(Cluster) ->
 -spec rush(cluster()) -> history_plan:step().
 rush(Cluster) ->
     {rush, sample(pick([1, 2]), hosts(Cluster))}.
+
+take_turns(Host, Cluster) ->
+    Peer = pick(hosts(Cluster) -- [Host]),
+    [[{rush, [Side]}, {wait, [1]}] || Side <- [Host, Peer, Host, Peer]].
 
 work(Cluster) ->
     case history_cluster:has(large, Cluster) of

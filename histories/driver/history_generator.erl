@@ -6,7 +6,7 @@
 %%% Each plan uses only some of the features and some of the events. That reaches rare combinations
 %%% more often than an even mixture does (swarm testing), and lets channels sleep. One event is the
 %%% <em>focus</em> of the seed, and the cluster gets what that needs. Successive seeds take turns, so a
-%%% hundred of them have each event in each of its styles.
+%%% hundred of them have each event, and twice as many have it in each of its styles.
 %%%
 %%% A plan has one or two <em>episodes</em>, each of which ends with a check:
 %%%
@@ -103,7 +103,7 @@ choose_hosts(_Founding, Size, Needs) ->
 
 choose_features(Size, Founding, Needs) ->
     Work = history_plan:features() -- [merge, cron, sleep, partial_mesh, pods],
-    Stores = sample(2, [map_entities, map_entities, raft_entities, jobs, map]),
+    Stores = sample(2, [map_entities, map_entities, raft_entities, database_entities, jobs, map]),
     Needed = [Need || Need <- Needs, lists:member(Need, [large | Work])],
     Chosen = lists:usort(Needed ++ Stores ++ sample(pick([1, 3, 6]), Work)),
     Allowed =
@@ -112,7 +112,8 @@ choose_features(Size, Founding, Needs) ->
             false -> Chosen -- conflicts(Founding)
         end,
     Options = lists:flatmap(fun choose_options/1, [Founding, {size, Size} | Allowed]),
-    lists:usort(Allowed ++ Options ++ pick([[], [], [], [], [], [], [large]])).
+    Unwanted = [merge || no_merge <- Needs],
+    lists:usort(Allowed ++ (Options -- Unwanted) ++ pick([[], [], [], [], [], [], [large]])).
 
 choose_options(jobs) -> pick([[], [cron], [cron]]);
 choose_options(map_entities) -> pick([[], [merge]]);

@@ -65,7 +65,7 @@ run_jobs(Next) ->
     Taken = atomics:new(1, []),
     Processors = lists:seq(1, erlang:system_info(schedulers_online)),
     Results = lists:append(shop:in_parallel(fun(Processor) -> work(Next, Taken, Processor) end, Processors)),
-    Probes = history_probes:sum([Counts || {_Outcome, Counts} <- Results], is_present(ra)),
+    Probes = history_probes:sum([Counts || {_Outcome, Counts} <- Results], list_absent()),
     ok = history_report:save_probes(option("HISTORIES_DIR"), Probes),
     Unreached =
         case option("PLAN") of
@@ -136,21 +136,23 @@ reduce({Name, Plan}, Kind) ->
 
 generate(Seed) ->
     #{features := Features} = Plan = history_generator:generate(Seed),
-    case is_present(ra) of
-        true -> {integer_to_list(Seed), Plan};
-        false -> {integer_to_list(Seed), Plan#{features := Features -- [raft_entities]}}
-    end.
+    Absent = [Feature || {Software, Feature} <- history_plan:optional_features(), not is_present(Software)],
+    {integer_to_list(Seed), Plan#{features := Features -- Absent}}.
 
 read_plan(File) ->
     case history_plan:read(File) of
         {ok, Plan} ->
-            case lists:all(fun is_present/1, history_plan:needs(Plan)) of
-                true -> {filename:basename(File, ".plan"), Plan};
-                false -> throw({usage, [File, " needs ra: put bash tools/with_ra.sh before the command"]})
+            case [Software || Software <- history_plan:needs(Plan), not is_present(Software)] of
+                [] -> {filename:basename(File, ".plan"), Plan};
+                [elixir | _] -> throw({usage, [File, " needs Elixir; run: sh tools/setup.sh elixir"]});
+                [ra | _] -> throw({usage, [File, " needs ra: put bash tools/with_ra.sh before the command"]})
             end;
         {error, Why} ->
             throw({usage, [File, ": ", Why]})
     end.
+
+list_absent() ->
+    [Software || {Software, _Feature} <- history_plan:optional_features(), not is_present(Software)].
 
 is_present(Software) ->
     filelib:is_dir(atom_to_list(Software)).

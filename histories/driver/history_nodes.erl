@@ -33,7 +33,7 @@ new_name(World, Host) ->
 start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := Pace}, Plan) ->
     #{features := Features} = Plan,
     Library = library(Version, Plan),
-    Libraries = {"ERL_LIBS", [Library, ":", history_machines:code_path("ra")]},
+    Libraries = {"ERL_LIBS", lists:join(":", [Library | list_dependencies(Features)])},
     Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
     Settings = [{mode, production} | port(Lacks)] ++ lists:flatmap(fun settings/1, Features),
     Flags = [
@@ -44,6 +44,7 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
     history_world:record(World, Host, {started, Name, Version}),
     Vm = history_machines:start_erl(World, Host, [Libraries | Paths], Flags),
     Shop = #{
+        host => Host,
         vm => Vm,
         version => Version,
         features => Features,
@@ -70,6 +71,10 @@ record_usage(World, Host) ->
 
 library(released, _Plan) -> history_machines:code_path("released");
 library(_Version, #{build := Build}) -> history_machines:code_path(atom_to_list(Build)).
+
+list_dependencies(Features) ->
+    Names = ["ra" | ["elixir" || database_entities <- Features]],
+    lists:map(fun history_machines:code_path/1, Names).
 
 files(nothing) -> files(token) ++ files(dir);
 files(token) -> [{"BARREL_P2P_NODE_DIR", "disk/node"}];

@@ -4,7 +4,7 @@
 %%% @doc Performs the steps of a plan, except `check'. It records each action that has taken place as
 %%% `{did, Verb, Arguments}', from which {@link check_timeline} derives the faults.
 %%%
-%%% Host 0 is the operator's own machine, which has the authority.
+%%% Host 0 is the operator's own machine, which has the authority and the database.
 -module(history_operator).
 
 %% API
@@ -25,6 +25,10 @@
 -define(GOOD_LINE, #{loss => 0, late => 0, delay_ms => 0}).
 %% As on a throttled volume.
 -define(SLOW_SYNC_MS, 400).
+-define(IS_OF_DATABASE(Verb),
+    (Verb =:= cut_database orelse Verb =:= resend_statements orelse Verb =:= lose_replies orelse
+        Verb =:= heal_database)
+).
 
 -record(machine, {
     name :: node(),
@@ -59,7 +63,14 @@ open(World, #{contacts := Contacts} = Plan) ->
     ok = history_nodes:start_unnamed(World, ?OPERATOR, Plan),
     Site = #site{world = World, plan = Plan},
     {ok, _} = call_operator({barrel_p2p_authority, init, [?AUTHORITY, #{}]}, Site),
+    ok = maybe_start_database(Site),
     lists:foldl(fun ensure_machine/2, Site, lists:seq(1, Contacts)).
+
+maybe_start_database(#site{plan = #{features := Features}} = Site) ->
+    case lists:member(database_entities, Features) of
+        true -> call_operator({shop_database, start, []}, Site);
+        false -> ok
+    end.
 
 -spec world(site()) -> history_world:world().
 world(#site{world = World}) ->
@@ -197,12 +208,13 @@ required_states(Verb) ->
     Table = [
         {[down], [start, start_without_token, start_without_dir, start_without_address]},
         {[down], [wipe, backup, restore, rename, retire, no_volume]},
-        {[running], [drain, begin_stop, pause, rush, burst, load, busy, long_jobs, hanging_job]},
+        {[running], [drain, begin_stop, pause, rush, burst, load, stock, clear, busy, long_jobs, hanging_job]},
         {[running], [bad_reminders, recurring_reminder, fatal_job, raft_add, raft_backup, raft_restore]},
         {[paused], [resume]},
         {[running, paused], [kill]},
         {[running, paused, down], [power_off, fill, free, slow_disk, fast_disk, bad_line, good_line]},
-        {[running, paused, down], [clock, install, expire, revoke, renew, raft_remove]}
+        {[running, paused, down], [clock, install, expire, revoke, renew, raft_remove]},
+        {[running, paused, down], [cut_database, resend_statements, lose_replies, heal_database]}
     ],
     {value, {States, _}} = lists:search(fun({_, Verbs}) -> lists:member(Verb, Verbs) end, Table),
     States.
@@ -220,6 +232,8 @@ is_possible(Verb, Host, _Machine, #{features := Features} = Plan) when
     Verb =:= raft_remove; Verb =:= raft_add; Verb =:= raft_backup; Verb =:= raft_restore
 ->
     lists:member(raft_entities, Features) andalso lists:member(Host, history_plan:raft_servers(Plan));
+is_possible(Verb, _Host, _Machine, #{features := Features}) when ?IS_OF_DATABASE(Verb) ->
+    lists:member(database_entities, Features);
 is_possible(rename, Host, _Machine, #{contacts := Contacts, features := Features}) ->
     Host > Contacts orelse not lists:member(raft_entities, Features);
 %% A node that stores nothing needs no directory.
@@ -334,13 +348,26 @@ act(revoke, [], Host, #machine{token = Token} = Machine, #site{world = World} = 
     {ok, #{statement := Statement}} = call_operator(Sign, Site),
     history_world:cast(World, first_peer(Host, Site), {barrel_p2p_token, revoke, [Statement]}),
     set_repair(token, [{renew, [Host]}], Machine);
-act(Verb, [], Host, Machine, #site{world = World}) when Verb =:= rush; Verb =:= burst; Verb =:= load ->
+act(Verb, [], Host, Machine, #site{world = World}) when ?IS_OF_DATABASE(Verb) ->
+    history_world:cast(World, [?OPERATOR], {shop_database, set_fault, [Host, to_database_fault(Verb)]}),
+    case Verb of
+        heal_database -> set_repair(database, [], Machine);
+        _ -> set_repair(database, [{heal_database, [Host]}], Machine)
+    end;
+act(Verb, [], Host, Machine, #site{world = World}) when
+    Verb =:= rush; Verb =:= burst; Verb =:= load; Verb =:= stock; Verb =:= clear
+->
     history_world:cast(World, [Host], {shop_customers, Verb, []}),
     Machine;
 act(Verb, [], Host, Machine, #site{world = World}) ->
     {_Feature, Request} = special_request(Verb),
     history_world:cast(World, [Host], {shop_customers, serve, Request}),
     Machine.
+
+to_database_fault(cut_database) -> outage;
+to_database_fault(resend_statements) -> resends;
+to_database_fault(lose_replies) -> lost_replies;
+to_database_fault(heal_database) -> none.
 
 %% Without a volume, each start has an empty disk and a new name, as a pod of a Deployment has.
 start_node(Host, Lacks, #machine{volume = none, phase = Phase} = Machine, Site) when Phase =/= new ->

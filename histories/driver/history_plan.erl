@@ -8,9 +8,10 @@
 -module(history_plan).
 
 %% API
--export([read/1, parse/1, format/1, features/0, host_verbs/0, needs/1, copies/1, raft_servers/1]).
+-export([read/1, parse/1, format/1, features/0, host_verbs/0, needs/1, optional_features/0]).
+-export([copies/1, raft_servers/1]).
 
--export_type([plan/0, step/0]).
+-export_type([plan/0, step/0, software/0]).
 
 -type plan() :: #{
     seed := non_neg_integer(),
@@ -26,6 +27,7 @@
     steps := [step()]
 }.
 -type step() :: {Verb :: atom(), Arguments :: [atom() | number()]}.
+-type software() :: ra | elixir.
 
 -define(VERSIONS, [current, released, client, init_crashes, continue_crashes, init_hangs]).
 
@@ -43,14 +45,22 @@ host_verbs() ->
         cut, deaf, mute, bad_line, good_line,
         fill, free, slow_disk, fast_disk, wipe, backup, restore, rename, no_volume,
         raft_remove, raft_add, raft_backup, raft_restore, expire, revoke, renew,
-        rush, burst, load, busy, long_jobs, hanging_job, fatal_job, bad_reminders, recurring_reminder, debug
+        cut_database, resend_statements, lose_replies, heal_database,
+        rush, burst, load, stock, clear,
+        busy, long_jobs, hanging_job, fatal_job, bad_reminders, recurring_reminder, debug
     ].
 
 %% @doc Returns the optional software that a plan runs.
--spec needs(plan()) -> [ra | released].
+-spec needs(plan()) -> [software() | released].
 needs(#{features := Features, build := Build, steps := Steps}) ->
     Versions = [Build | [Version || {install, [_Host, Version]} <- Steps]],
-    lists:usort([ra || raft_entities <- Features] ++ [released || released <- Versions]).
+    Software = [Name || {Name, Feature} <- optional_features(), lists:member(Feature, Features)],
+    lists:usort(Software ++ [released || released <- Versions]).
+
+%% @doc Returns the software that a machine may lack, with the feature that needs it.
+-spec optional_features() -> [{software(), shop:feature()}].
+optional_features() ->
+    [{ra, raft_entities}, {elixir, database_entities}].
 
 %% @doc The option `copies' of each write to the map, and of each job.
 -spec copies(plan()) -> pos_integer().

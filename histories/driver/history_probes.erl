@@ -15,10 +15,10 @@
 %% A run with this many seeds must reach each probe.
 -define(ENOUGH_SEEDS, 100).
 
-%% @doc Without `ra', the probes of Raft are left out.
--spec sum([check_history:counts()], HasRa :: boolean()) -> [probe()].
-sum(OfHistories, HasRa) ->
-    Kinds = [Kind || Kind <- check_history:probes(), HasRa orelse not check_history:needs_ra(Kind)],
+%% @doc Leaves out the probes that need absent software.
+-spec sum([check_history:counts()], Absent :: [history_plan:software()]) -> [probe()].
+sum(OfHistories, Absent) ->
+    Kinds = [Kind || Kind <- check_history:probes(), not lists:member(check_history:needs(Kind), Absent)],
     [to_probe(Kind, [Count || #{Kind := Count} <- OfHistories]) || Kind <- Kinds].
 
 to_probe(Kind, Counts) ->

@@ -48,7 +48,7 @@ run_episodes(Steps, Before) ->
 run_steps(Steps, Site) ->
     lists:foldl(fun history_operator:run_step/2, Site, Steps).
 
-%% The writes of a node whose clock was ahead become visible when the other clocks have reached them.
+%% The writes of a node whose time was ahead become visible when the other clocks have reached them.
 await_clocks(Episode) ->
     case lists:max([0 | [Seconds || {clock, [_Host, Seconds]} <- Episode]]) of
         Long when Long > 60 -> [{wait, [?LOAD_SECONDS]}, {skip, [Long]}];

@@ -26,6 +26,7 @@
 %% Unique in a history.
 
 -type settings() :: #{
+    host := history_world:host(),
     vm := pos_integer(),
     version := version(),
     features := [feature()],

@@ -63,18 +63,19 @@ doctor() ->
     Serious = lists:filter(fun barrel_p2p_finding:needs_action/1, Findings),
     [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious].
 
-%% @doc Returns the losses of the map, with the ids of each lost state.
--spec losses() -> [{shop_lists:name(), ListedAtMs :: integer(), [shop:id()]}].
+%% @doc Returns the losses of the map, with the ids or the count of each lost state.
+-spec losses() -> [{shop_lists:name(), ListedAtMs :: integer(), [shop:id()] | non_neg_integer()}].
 losses() ->
     case barrel_p2p_entity:losses(map_entities) of
         {ok, Losses} ->
-            [{List, Seconds * 1000, list_ids(Lost)} || #{key := List, at := Seconds, lost := Lost} <- Losses];
+            [{List, Seconds * 1000, summarize(Lost)} || #{key := List, at := Seconds, lost := Lost} <- Losses];
         {error, not_running} ->
             []
     end.
 
-list_ids({state, {_List, Ids, _Padding}}) -> Ids;
-list_ids(_DeletedOrUnknown) -> [].
+summarize({state, #{ids := Ids}}) -> Ids;
+summarize({state, {count, Count}}) -> Count;
+summarize(_DeletedOrUnknown) -> [].
 
 %% @doc Returns the number of Raft's snapshots on the disk of this node.
 -spec count_snapshots() -> non_neg_integer().

@@ -7,7 +7,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, set_pace/1, serve/3, rush/0, burst/0, load/0, await_replies/0]).
+-export([start_link/0, set_pace/1, serve/3, rush/0, burst/0, load/0, stock/0, clear/0, await_replies/0]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -37,10 +37,11 @@ set_pace(Ms) ->
 serve(Module, Function, Arguments) ->
     gen_server:cast(?MODULE, {serve, fun() -> apply(Module, Function, Arguments) end}).
 
-%% @doc Reads and updates every list, and adds many jobs, all at once.
+%% @doc Reads and updates every list, increments every counter, and adds many jobs, all at once.
 -spec rush() -> ok.
 rush() ->
     lists:foreach(fun(List) -> serve(shop_lists, read_and_update, [List]) end, shop_lists:all()),
+    increment_counters(),
     case shop:has(jobs) of
         true -> lists:foreach(fun(_) -> serve(shop_jobs, request, []) end, lists:seq(1, ?RUSH_JOBS));
         false -> ok
@@ -50,6 +51,7 @@ rush() ->
 -spec burst() -> ok.
 burst() ->
     lists:foreach(fun(List) -> serve(shop_lists, update_twice, [List]) end, shop_lists:all()),
+    increment_counters(),
     Others = shop:setting(features) -- shop_lists:kinds(),
     Requests = [Feature || Feature <- Others, _ <- lists:seq(1, ?BURST_REQUESTS)],
     lists:foreach(fun(Feature) -> gen_server:cast(?MODULE, {serve, request(Feature)}) end, Requests).
@@ -58,6 +60,24 @@ burst() ->
 -spec load() -> ok.
 load() ->
     lists:foreach(fun(List) -> serve(shop_lists, add, [List, none]) end, shop_lists:large()).
+
+%% @doc Writes some keys of the map, and adds an item to each cart.
+-spec stock() -> ok.
+stock() ->
+    lists:foreach(fun(Key) -> serve(shop_prices, write, [local_put, Key]) end, shop_prices:stocked_keys()),
+    lists:foreach(fun(Cart) -> serve(shop_lists, add, [Cart, none]) end, list_carts()).
+
+%% @doc Removes the keys that {@link stock/0} writes, and orders each cart.
+-spec clear() -> ok.
+clear() ->
+    lists:foreach(fun(Key) -> serve(shop_prices, write, [remove, Key]) end, shop_prices:stocked_keys()),
+    lists:foreach(fun(Cart) -> serve(shop_lists, order, [Cart]) end, list_carts()).
+
+list_carts() ->
+    [List || {Kind, _Key} = List <- shop_lists:all(), shop_lists:is_entity(Kind)].
+
+increment_counters() ->
+    lists:foreach(fun(Counter) -> serve(shop_counters, increment, [Counter]) end, shop_counters:all()).
 
 -spec await_replies() -> ok.
 await_replies() ->

@@ -9,16 +9,19 @@
 -module(shop_lists).
 
 %% API
--export([kinds/0, keys/1, all/0, large/0, is_entity/1, child_spec/1]).
--export([request/1, add/2, read_and_update/1, update_twice/1, keep_busy/0, resign/0, read_all/1]).
+-export([kinds/0, keys/1, all/0, large/0, is_entity/1, child_spec/1, call/2]).
+-export([request/1, add/2, order/1, read_and_update/1, update_twice/1]).
+-export([keep_busy/0, resign/0, read_all/1]).
 %% For the processes that have the lists
 -export([apply_request/3, padding/1, summarize/1]).
 
 -export_type([kind/0, name/0, request/0]).
 
--type kind() :: map_entities | raft_entities | memory_entities | singleton | plain_singleton | ring.
+-type kind() ::
+    map_entities | raft_entities | database_entities | memory_entities | singleton | plain_singleton | ring.
 -type name() :: {kind(), Key :: non_neg_integer()}.
--type request() :: {add, shop:id(), work()} | {read | order | crash, shop:id()} | read_all.
+-type request() ::
+    {add, shop:id(), work()} | {set_tea, shop:id(), boolean()} | {read | order | crash, shop:id()} | read_all.
 -type work() :: none | nested | {sleep, Ms :: pos_integer()}.
 
 -define(IS_SINGLETON(Kind), (Kind =:= singleton orelse Kind =:= plain_singleton)).
@@ -41,7 +44,7 @@
 
 -spec kinds() -> [kind()].
 kinds() ->
-    [map_entities, raft_entities, memory_entities, singleton, plain_singleton, ring].
+    [map_entities, raft_entities, database_entities, memory_entities, singleton, plain_singleton, ring].
 
 -spec all() -> [name()].
 all() ->
@@ -61,7 +64,7 @@ padding({raft_entities, _Key}) -> binary:copy(<<"x">>, ?RAFT_PADDING_BYTES).
 
 -spec is_entity(kind()) -> boolean().
 is_entity(Kind) ->
-    lists:member(Kind, [map_entities, raft_entities, memory_entities]).
+    lists:member(Kind, [map_entities, raft_entities, database_entities, memory_entities]).
 
 -spec keys(kind()) -> [non_neg_integer()].
 keys(Kind) when ?IS_SINGLETON(Kind) -> [0];
@@ -92,6 +95,8 @@ child_spec(map_entities) ->
     entity_spec(#{name => map_entities, module => Module, store => {map, entity_states}, idle => ?IDLE_MS});
 child_spec(memory_entities) ->
     entity_spec(#{name => memory_entities, store => memory, idle => ?IDLE_MS});
+child_spec(database_entities) ->
+    entity_spec(#{name => database_entities, store => {'Elixir.BarrelP2P.EctoStore', 'Elixir.Shop.Repo'}});
 child_spec(raft_entities) ->
     entity_spec(#{name => raft_entities, store => {raft, shop}}).
 
@@ -99,20 +104,32 @@ entity_spec(Options) ->
     Defaults = #{module => shop_entity, partitions => ?ENTITY_PARTITIONS},
     barrel_p2p_entity:child_spec(maps:merge(Defaults, Options)).
 
-%% @doc Sends a random request to a list of this kind.
+%% @doc Sends a random request to a list or a counter of this kind.
 -spec request(kind()) -> ok.
 request(Kind) ->
-    List = {Kind, shop:pick(keys(Kind))},
+    Name = shop:pick([{Kind, Key} || Key <- keys(Kind)] ++ shop_counters:list(Kind)),
+    case {shop_counters:is_counter(Name), rand:uniform(3)} of
+        {true, 1} -> shop_counters:read(Name);
+        {true, _} -> shop_counters:increment(Name);
+        {false, _} -> request_list(Name)
+    end.
+
+request_list({Kind, _Key} = List) ->
     case {rand:uniform(100), is_entity(Kind)} of
         {Percent, _} when Percent =< 2 -> send(crash, List, fun(Id) -> call(List, {crash, Id}) end);
+        {Percent, true} when Percent =< 16 -> set_tea(List);
         {Percent, _} when Percent =< 30 -> read(List);
         {Percent, true} when Percent =< 40 -> cast(List);
         _ -> update(List)
     end.
 
+%% @doc In a cart, a request for the tea often takes the place of the read.
 -spec read_and_update(name()) -> ok.
-read_and_update(List) ->
-    read(List),
+read_and_update({Kind, _Key} = List) ->
+    case {is_entity(Kind), rand:uniform(3)} of
+        {true, Third} when Third > 1 -> set_tea(List);
+        _ -> read(List)
+    end,
     update(List).
 
 %% @doc The first update takes some time, and the second begins when it is saved.
@@ -150,15 +167,24 @@ resign() ->
     Led = lists:filter(fun barrel_p2p:is_leader/1, [singleton, plain_singleton]),
     lists:foreach(fun barrel_p2p:resign/1, Led).
 
-%% @doc Returns the ids of each list, the newest first.
--spec read_all(small | large) -> [{name(), {ok, [shop:id()]} | {error, term()}}].
-read_all(small) -> read_each(all());
+%% @doc Returns the ids of each list, the newest first, and the count of each counter.
+-spec read_all(small | large) -> [{name(), {ok, [shop:id()] | non_neg_integer()} | {error, term()}}].
+read_all(small) -> read_each(all() ++ shop_counters:all());
 read_all(large) -> read_each(large()).
 
 read_each(Lists) ->
-    shop:in_parallel(fun(List) -> {List, read_ids(List)} end, Lists).
+    shop:in_parallel(fun(List) -> {List, read_current(List)} end, Lists).
 
-read_ids(List) ->
+%% An entity that has missed a write to the database fails once, and then loads its key again.
+read_current({database_entities, _Key} = List) ->
+    case read_state(List) of
+        {error, {save_failed, conflict}} -> read_state(List);
+        Result -> Result
+    end;
+read_current(List) ->
+    read_state(List).
+
+read_state(List) ->
     try
         call(List, read_all)
     catch
@@ -168,6 +194,11 @@ read_ids(List) ->
 read(List) ->
     send(read, List, fun(Id) -> call(List, {read, Id}) end).
 
+set_tea(List) ->
+    {Action, HasTea} = shop:pick([{add_tea, true}, {remove_tea, false}]),
+    send(Action, List, fun(Id) -> call(List, {set_tea, Id, HasTea}) end).
+
+-spec order(name()) -> ok.
 order(List) ->
     send(order, List, fun(Id) -> call(List, {order, Id}) end).
 
@@ -182,6 +213,7 @@ send(Action, List, Run) ->
     {_Id, _Result} = shop_journal:request({Action, List}, Run),
     ok.
 
+-spec call(name(), request() | shop_counters:request()) -> term().
 call({Kind, _Key}, Request) when ?IS_SINGLETON(Kind) ->
     barrel_p2p_singleton:call(Kind, Request, ?CALL_MS);
 call({ring, Partition}, Request) ->

@@ -8,13 +8,13 @@
 %% Callbacks
 -export([init/2, handle_call/3, handle_cast/2, merge/3]).
 
--type state() :: shop_entity:state().
+-type state() :: shop_entity:cart().
 
--spec init(shop_lists:name(), new | {saved, state()}) -> {ok, state()}.
+-spec init(shop_lists:name(), new | {saved, state()}) -> {ok, shop_entity:state()}.
 init(List, Given) ->
     shop_entity:init(List, Given).
 
--spec handle_call(shop_lists:request(), gen_server:from(), state()) -> {reply, term(), state()}.
+-spec handle_call(shop_lists:request(), gen_server:from(), state()) -> {reply, term(), shop_entity:state()}.
 handle_call(Request, From, State) ->
     shop_entity:handle_call(Request, From, State).
 
@@ -23,5 +23,5 @@ handle_cast(Request, State) ->
     shop_entity:handle_cast(Request, State).
 
 -spec merge(shop_lists:name(), state(), state()) -> state().
-merge(List, {List, Ids, Padding}, {List, Others, Padding}) ->
-    {List, (Others -- Ids) ++ Ids, Padding}.
+merge(List, #{list := List, ids := Ids, has_tea := HasTea} = Cart, #{list := List, ids := Others} = Other) ->
+    Cart#{ids := (Others -- Ids) ++ Ids, has_tea := HasTea orelse map_get(has_tea, Other)}.

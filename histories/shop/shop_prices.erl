@@ -5,29 +5,41 @@
 -module(shop_prices).
 
 %% API
--export([request/0, list/0]).
+-export([request/0, write/2, stocked_keys/0, list/0]).
 
 %% Later writes hide few losses among all keys, and writers and readers meet on the popular ones.
 -define(KEYS, 200).
 -define(POPULAR_KEYS, 8).
+-define(STOCKED_KEYS, 32).
 
 -spec request() -> {shop:id(), term()}.
 request() ->
     Key = rand:uniform(shop:pick([?KEYS, ?KEYS, ?POPULAR_KEYS])),
-    Options = #{copies => shop:setting(copies)},
     case shop:pick([put, local_put, remove, get]) of
-        put ->
-            Put = fun(Id) -> barrel_p2p_map:put(prices, Key, Id, Options) end,
-            shop_journal:request({put, Key}, Put);
-        local_put ->
-            Put = fun(Id) -> barrel_p2p_map:put(prices, Key, Id) end,
-            shop_journal:request({local_put, Key}, Put);
-        remove ->
-            Remove = fun(_Id) -> barrel_p2p_map:remove(prices, Key, Options) end,
-            shop_journal:request({remove, Key}, Remove);
         get ->
             Popular = rand:uniform(?POPULAR_KEYS),
-            shop_journal:request({get, Popular}, fun(_Id) -> read(Popular) end)
+            shop_journal:request({get, Popular}, fun(_Id) -> read(Popular) end);
+        Action ->
+            write(Action, Key)
+    end.
+
+-spec write(put | local_put | remove, Key :: pos_integer()) -> {shop:id(), term()}.
+write(Action, Key) ->
+    Options = #{copies => shop:setting(copies)},
+    Write =
+        case Action of
+            put -> fun(Id) -> barrel_p2p_map:put(prices, Key, Id, Options) end;
+            local_put -> fun(Id) -> barrel_p2p_map:put(prices, Key, Id) end;
+            remove -> fun(_Id) -> barrel_p2p_map:remove(prices, Key, Options) end
+        end,
+    shop_journal:request({Action, Key}, Write).
+
+%% @doc Returns the keys of the steps `stock' and `clear', if the shop has the map.
+-spec stocked_keys() -> [pos_integer()].
+stocked_keys() ->
+    case shop:has(map) of
+        true -> lists:seq(1, ?STOCKED_KEYS);
+        false -> []
     end.
 
 read(Key) ->

@@ -9,6 +9,7 @@
 -define(HOSTS, [1, 2, 3]).
 -define(CART, {map_entities, 0}).
 -define(SAFE, {raft_entities, 0}).
+-define(ROW, {database_entities, 0}).
 -define(PART, {ring, 0}).
 -define(SINGLETON, {singleton, 0}).
 -define(WEEK, 604800).
@@ -165,6 +166,108 @@ a_request_runs_at_most_once_and_not_after_a_refusal_test() ->
     ?assertEqual(["lists/foreign_update"], judge(add(50, 1, ?SAFE, 1, []), #{lists => [{?CART, [1]}]})).
 
 %%%===================================================================
+%%% Entities in a database
+%%%===================================================================
+
+both_sides_of_a_netsplit_find_each_update_in_a_database_test() ->
+    Judge = fun(Found) ->
+        Events = [add(50, 1, ?ROW, 1, []), cut(100, 200), add(150, 1, ?ROW, 2, [1])],
+        judge([Events, read(160, 3, ?ROW, 3, Found)], #{lists => [{?ROW, [2, 1]}]})
+    end,
+    ?assertEqual([], Judge([2, 1])),
+    ?assertEqual(["database_entities/stale_reply"], Judge([1])).
+
+a_database_loses_no_update_with_the_disks_of_all_nodes_test() ->
+    Events = [add(50, 1, ?ROW, 1, []), [restart(100, Host, [wipe]) || Host <- ?HOSTS]],
+    ?assertEqual(["database_entities/lost_update"], judge(Events, #{lists => [{?ROW, []}]})).
+
+a_removal_that_changes_nothing_has_not_missed_its_item_test() ->
+    Judge = fun(List, Host) ->
+        Add = serve(150, 1, {add_tea, List}, 1, [], {1, 1}),
+        Removal = [serve(160, Host, {remove_tea, List}, 2, [], {0, none}), {160, Host, {unchanged, 2}}],
+        judge([cut(100, 200), Add, Removal], #{lists => [{List, [1]}]})
+    end,
+    ?assertEqual(["database_entities/lost_removal"], Judge(?ROW, 3)),
+    ?assertEqual(["raft_entities/lost_removal"], Judge(?SAFE, 2)),
+    ?assertEqual(["map_entities/lost_removal"], Judge(?CART, 2)),
+    ?assertEqual([], Judge(?CART, 3)).
+
+a_conflict_has_a_rival_and_saves_nothing_test() ->
+    Rival = [cut(100, 200), add(150, 1, ?ROW, 1, [])],
+    Refused = [request(160, 3, 2, {add, ?ROW}, {error, {save_failed, conflict}}), {160, 3, {served, 2, []}}],
+    ?assertEqual([], judge([Rival, Refused], #{lists => [{?ROW, [1]}]})),
+    ?assertEqual(["database_entities/refused_but_saved"], judge([Rival, Refused], #{lists => [{?ROW, [2, 1]}]})),
+    ?assertEqual(["database_entities/conflict_without_rival"], judge(Refused)).
+
+an_order_with_a_conflict_deletes_nothing_test() ->
+    Judge = fun(Cause) ->
+        Order = [request(160, 3, 2, {order, ?ROW}, {error, {delete_failed, Cause}}), {160, 3, {served, 2, [1]}}],
+        Fault = [{155, 3, {did, lose_replies, []}}, {165, 3, {did, heal_database, []}}],
+        judge([cut(100, 200), add(150, 1, ?ROW, 1, []), Fault, Order], #{lists => [{?ROW, []}]})
+    end,
+    ?assertEqual([], Judge({database, <<>>})),
+    ?assertEqual(["database_entities/lost_update"], Judge(conflict)).
+
+two_orders_never_take_the_same_item_test() ->
+    Orders = [serve(150, Host, {order, ?ROW}, 10 + Host, [1], {1, 1}) || Host <- [1, 3]],
+    ?assertEqual(["database_entities/ordered_twice"], judge([add(50, 1, ?ROW, 1, []), cut(100, 200), Orders])).
+
+each_side_that_reaches_the_database_answers_test() ->
+    Judge = fun(Verb, At, Host) ->
+        Fault = [{120, 3, {did, Verb, []}}, {150, 3, {did, heal_database, []}}],
+        judge([cut(100, 200), Fault, request(At, Host, 1, {read, ?ROW}, {error, timeout})])
+    end,
+    ?assertEqual([], Judge(cut_database, 140, 3)),
+    ?assertEqual([], Judge(lose_replies, 140, 3)),
+    ?assertEqual(["database_entities/fails_on_minority"], Judge(resend_statements, 140, 3)),
+    ?assertEqual(["database_entities/fails_on_majority"], Judge(cut_database, 140, 1)),
+    ?assertEqual(["database_entities/fails_on_minority"], Judge(cut_database, 170, 3)).
+
+%%%===================================================================
+%%% Counters
+%%%===================================================================
+
+equal_counts_in_a_map_need_a_listed_state_for_each_loser_test() ->
+    Counter = {map_entities, 50},
+    Judge = fun(Hosts, Listed) ->
+        Cuts = [cut(100, 200), {100, 0, {did, cut, [2]}}],
+        Rows = [{Counter, history_world:epoch_ms() + 205000, Count} || Count <- Listed],
+        Losses = {499, 1, {saw, losses, 499000, {ok, Rows}}},
+        Increments = [increment(50, 1, Counter, 0) | [increment(150 + Host, Host, Counter, 1) || Host <- Hosts]],
+        judge([Cuts, Increments, Losses], #{lists => [{Counter, 2}]})
+    end,
+    ?assertEqual([], Judge([1, 3], [2])),
+    ?assertEqual([], Judge([1, 2, 3], [2, 2])),
+    Silent = ["map_entities/lost_increment_not_reported"],
+    ?assertEqual([Silent, Silent, Silent], [Judge([1, 3], []), Judge([1, 3], [1]), Judge([1, 2, 3], [2])]).
+
+a_counter_loses_no_increment_without_a_rival_test() ->
+    Judge = fun(Kind) ->
+        Counter = {Kind, 50},
+        judge([increment(50, 1, Counter, 0), increment(60, 2, Counter, 0)], #{lists => [{Counter, 1}]})
+    end,
+    ?assertEqual(["map_entities/lost_increment", "map_entities/stale_count"], Judge(map_entities)),
+    ?assertEqual(["raft_entities/lost_increment", "raft_entities/stale_count"], Judge(raft_entities)),
+    ?assertEqual(["memory_entities/lost_increment"], Judge(memory_entities)).
+
+a_count_in_memory_is_lost_only_with_a_report_test() ->
+    Counter = {memory_entities, 50},
+    Events = [cut(100, 200), increment(150, 1, Counter, 0), increment(160, 3, Counter, 0)],
+    Report = log(205, <<"states of entities are lost, entities: memory_entities">>),
+    End = #{lists => [{Counter, 1}]},
+    ?assertEqual(["memory_entities/lost_increment_not_reported"], judge(Events, End)),
+    ?assertEqual([], judge([Events, Report], End)).
+
+a_counter_has_no_increment_twice_and_none_that_was_refused_test() ->
+    Counter = {database_entities, 50},
+    Refused = [request(160, 3, 2, {increment, Counter}, {error, {save_failed, conflict}}), {160, 3, {counted, 2, 0}}],
+    Judge = fun(Count) ->
+        judge([cut(100, 200), increment(150, 1, Counter, 0), Refused], #{lists => [{Counter, Count}]})
+    end,
+    ?assertEqual([], Judge(1)),
+    ?assertEqual(["database_entities/counted_twice"], Judge(2)).
+
+%%%===================================================================
 %%% Service
 %%%===================================================================
 
@@ -192,6 +295,13 @@ neither_a_restart_nor_an_earlier_fault_excuses_a_failure_test() ->
     Fail = request(131, 1, 1, {read, ?CART}, {error, timeout}),
     ?assertEqual(["map_entities/fails_without_fault"], judge([kill(100, 3), start(130, 3), Fail])),
     ?assertEqual(["map_entities/fails_on_minority"], judge([cut(90, 200), kill(100, 2), Fail])).
+
+a_step_of_a_clock_excuses_a_failure_only_if_its_node_takes_that_time_test() ->
+    Step = [{100, 3, {did, clock, [3600]}}, {105, 3, {did, clock, [0]}}],
+    Fail = fun(At) -> request(At, 1, 1, {read, ?CART}, {error, timeout}) end,
+    ?assertEqual(["map_entities/fails_without_fault"], judge([Step, Fail(102)])),
+    ?assertEqual(["map_entities/fails_without_fault"], judge([Step, Fail(300)])),
+    ?assertEqual([], judge([stop(90, 3), Step, start(101, 3), Fail(300)])).
 
 a_late_reply_is_a_finding_also_if_it_succeeds_test() ->
     Slow = [{120, 1, {request, 1, {read, ?SINGLETON}}}, {129, 1, {reply, 1, {ok, {0, none}}}}],
@@ -303,6 +413,16 @@ the_map_has_the_last_write_of_a_key_test() ->
     ?assertEqual(["map/lost_write"], judge(Puts, #{map => []})),
     ?assertEqual(["map/lost_removal"], judge([Puts, Remove], #{map => [{7, 2}]})).
 
+a_removed_key_returns_only_after_a_cut_of_more_than_a_week_test() ->
+    Judge = fun(Seconds) ->
+        Writes = [request(150, 3, 1, {local_put, 7}, ok), request(160, 1, 2, {remove, 7}, ok)],
+        Cut = [cut(100, 200 + Seconds), {170, 0, {did, skip, [Seconds]}}],
+        judge([Cut, Writes], #{map => [{7, 1}], at => 500 + Seconds})
+    end,
+    ?assertEqual(["map/revived_key"], Judge(7200)),
+    ?assertEqual(["map/revived_key"], Judge(?WEEK - 3600)),
+    ?assertEqual([], Judge(?WEEK)).
+
 a_write_with_one_copy_returns_with_its_disk_test() ->
     Put = [cut(100, 200), request(150, 3, 1, {local_put, 7}, ok)],
     ?assertEqual(["map/lost_lone_write"], judge([Put, restart(160, 3, [])], #{map => []})),
@@ -348,7 +468,8 @@ the_run_of_a_lost_node_is_repeated_in_time_test() ->
     ?assert(lists:member("jobs/not_taken_over", judge([Long, cut(101, 200), {112, 3, {run_ended, 9, ok}}]))).
 
 an_early_run_of_a_lost_node_is_repeated_at_the_time_of_the_job_test() ->
-    Early = [job(80), {60, 3, {did, clock, [40]}}, {90, 3, {run_began, 9, 1, #{fence => 1, attempt => 1}}}],
+    WrongTime = [stop(55, 3), {60, 3, {did, clock, [40]}}, start(61, 3)],
+    Early = [job(80), WrongTime, {90, 3, {run_began, 9, 1, #{fence => 1, attempt => 1}}}],
     ?assertEqual([], judge([Early, kill(91, 3), run(130, 1)])),
     ?assert(lists:member("jobs/not_repeated", judge([Early, kill(91, 3), run(150, 1)]))).
 
@@ -582,14 +703,16 @@ a_probe_counts_only_what_could_have_failed_test() ->
 
 a_hundred_seeds_must_reach_each_probe_test() ->
     All = maps:from_keys(check_history:probes(), 1),
-    Unreached = fun(Counts, HasRa, Seeds) ->
-        history_probes:list_unreached(history_probes:sum([Counts], HasRa), Seeds)
+    Unreached = fun(Counts, Absent, Seeds) ->
+        history_probes:list_unreached(history_probes:sum([Counts], Absent), Seeds)
     end,
-    ?assertEqual([], Unreached(All, true, 100)),
-    ?assertEqual([{step, kill}], Unreached(maps:remove({step, kill}, All), true, 100)),
-    ?assertEqual([], Unreached(maps:remove({step, kill}, All), true, 99)),
-    ?assertEqual([{scene, raft_snapshot}], Unreached(maps:remove({scene, raft_snapshot}, All), true, 100)),
-    ?assertEqual([], Unreached(maps:remove({scene, raft_snapshot}, All), false, 100)).
+    ?assertEqual([], Unreached(All, [], 100)),
+    ?assertEqual([{step, kill}], Unreached(maps:remove({step, kill}, All), [], 100)),
+    ?assertEqual([], Unreached(maps:remove({step, kill}, All), [], 99)),
+    Optional = maps:without([{scene, raft_snapshot}, {step, lose_replies}], All),
+    ?assertEqual([{scene, raft_snapshot}], Unreached(Optional, [elixir], 100)),
+    ?assertEqual([{step, lose_replies}], Unreached(Optional, [ra], 100)),
+    ?assertEqual([], Unreached(Optional, [ra, elixir], 100)).
 
 %%%===================================================================
 %%% Helpers
@@ -669,6 +792,9 @@ add(At, Host, List, Id, Ids) ->
 
 read(At, Host, List, Id, Ids) ->
     serve(At, Host, {read, List}, Id, Ids, shop_lists:summarize(Ids)).
+
+increment(At, Host, Counter, Found) ->
+    [request(At, Host, At, {increment, Counter}, {ok, Found + 1}), {At, Host, {counted, At, Found}}].
 
 %% The minority adds the id 1 to a cart, and the majority the id 2.
 conflict() ->

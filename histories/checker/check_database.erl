@@ -1,0 +1,99 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc What `conflict' means with a database: the request has saved nothing, and the key has had another
+%%% writer. {@link check_stores} has the rules that a database shares with Raft.
+%%%
+%%% That writer is a node that was apart from this one, or a statement that was left over from a fault of
+%%% the database. A statement that the driver has sent twice is none.
+-module(check_database).
+
+%% API
+-export([is_refused/1, may_conflict/2]).
+%% Rule
+-export([verdicts/1, probes/0]).
+
+-include("check.hrl").
+
+-import(check_history, [verdict/4]).
+
+%% A statement can run this long after its request has failed.
+-define(LATE_MS, 30000).
+%% `doctor' reports a failure for a minute.
+-define(REPORTED_MS, 65000).
+
+-spec probes() -> [check_history:kind()].
+probes() ->
+    [{database_entities, Problem} || Problem <- [refused_but_saved, conflict_without_rival]].
+
+%% @doc Whether a request has ended with the promise that its callback has changed nothing.
+-spec is_refused(#request{}) -> boolean().
+is_refused(#request{subject = {database_entities, _Key}, result = {error, {Step, conflict}}}) ->
+    Step =:= save_failed orelse Step =:= delete_failed;
+is_refused(#request{}) ->
+    false.
+
+%% @doc Whether an entity can have missed a write at this time. A check reads each key, which ends that.
+-spec may_conflict(Ms :: integer(), check_history:history()) -> boolean().
+may_conflict(Ms, #history{episodes = Episodes} = History) ->
+    Since = lists:max([0 | [To || #episode{to = To} <- Episodes, To < Ms - ?REPORTED_MS]]),
+    check_timeline:had([cut, pair_cut, pause, skip, token, clock, database_outage], Since, Ms, History).
+
+-spec verdicts(check_history:history()) -> check_history:verdicts().
+verdicts(#history{episodes = Episodes} = History) ->
+    Lists = check_lists:list_servings([database_entities], History),
+    Counters = check_counters:list_servings([database_entities], History),
+    Ends = lists:flatmap(fun check_lists:read_lists/1, Episodes),
+    [
+        [judge_refusals(Served, proplists:append_values(List, Ends)) || {List, Served} <- Lists],
+        [judge_conflicts(Served, History) || {_Name, Served} <- Lists ++ Counters]
+    ].
+
+%% An entity begins only from a state that the database has had. `check_stores' demands the items of a
+%% refused order, and `check_counters' that a refused increment is not counted.
+judge_refusals(Served, AtChecks) ->
+    Saved = maps:from_keys(AtChecks ++ [Id || {#serving{ids = Ids}, _} <- Served, Id <- Ids], true),
+    [
+        verdict({database_entities, refused_but_saved}, not is_map_key(Id, Saved), Began, describe(Pair))
+     || {#serving{effect = append}, #request{id = Id, began = Began} = Request} = Pair <- Served,
+        is_refused(Request)
+    ].
+
+judge_conflicts(Served, History) ->
+    [
+        verdict({database_entities, conflict_without_rival}, has_rival(Pair, Served, History), Ms, describe(Pair))
+     || {#serving{ms = Ms}, Request} = Pair <- Served, is_refused(Request)
+    ].
+
+%% A read counts too, because the first request of a key saves its initial state.
+has_rival({#serving{host = Host}, #request{ended = Ended}} = Pair, Served, History) ->
+    Since = find_last_save(Pair, Served),
+    IsRival = fun({#serving{host = On, ms = Ms}, #request{ended = End} = Other}) ->
+        IsConcurrent = Ms =< Ended andalso End + ?LATE_MS >= Since,
+        case On of
+            Host -> IsConcurrent andalso may_be_late(Other, Host, Ms, History);
+            _ -> IsConcurrent andalso may_have_missed(Host, Other, {On, Ms, Ended}, History)
+        end
+    end,
+    lists:any(IsRival, lists:delete(Pair, Served)).
+
+may_have_missed(Host, Other, {On, From, To}, History) ->
+    not check_spread:is_linked(On, Host, From, To, History) orelse may_be_late(Other, On, From, History).
+
+may_be_late(#request{action = Action, ended = Ended} = Request, Host, Ms, History) ->
+    IsOpen = Action =:= cast orelse not check_history:is_acknowledged(Request),
+    IsOpen andalso check_timeline:had([database_outage], [Host], Ms, max(Ms, Ended) + ?LATE_MS, History).
+
+%% Returns when the node of a request has last had the current state for certain.
+find_last_save({#serving{host = Host, position = Position}, _Request}, Served) ->
+    Saves = [
+        Ms
+     || {#serving{host = On, position = At, ms = Ms, effect = Effect}, #request{result = {ok, _}}} <- Served,
+        On =:= Host,
+        At < Position,
+        Effect =/= none
+    ],
+    lists:max([0 | Saves]).
+
+describe({#serving{host = Host}, Request}) ->
+    (check_history:describe(Request))#{on => Host}.
