@@ -28,6 +28,10 @@ const MIN_CHUNKS: u64 = 16;
 /// A flipped bit is searched only in a chunk of this size, which takes up to a second.
 const MAX_SEARCHED: usize = 4 * CHUNK_BYTES;
 
+/// The most chunks that are looked up behind a damaged page, because their number may be damaged too.
+/// A million entries have fewer than 5,000.
+const MAX_LOOKED_UP: usize = 1 << 16;
+
 /// Adds records.
 ///
 /// # Errors
@@ -81,18 +85,19 @@ pub(super) fn rewrite(
 pub(super) fn read(reading: &ReadTransaction, table: Table) -> (Checksums, Condition) {
     let [mut chunks, mut tail] = [Part::Chunks, Part::Tail]
         .map(|part| Scan::new(reading, &part.name(table), Bound::Unbounded));
-    let mut rows: Vec<_> = (&mut chunks).collect();
+    let mut rows: Vec<Bytes> = (&mut chunks).map(|(_, stored)| stored).collect();
     if chunks.is_broken() {
-        rows.sort();
+        let later = (rows.len() as u64..chunks.claimed_len()).take(MAX_LOOKED_UP);
+        rows.extend(later.filter_map(|number| chunks.get(&number.to_be_bytes())));
     }
     // The key of the tail may be damaged. It is the first row.
-    rows.extend(tail.next());
+    rows.extend(tail.next().map(|(_, stored)| stored));
     let mut checksums = Checksums::new(table);
     let mut condition = Condition::Intact;
     if chunks.is_broken() || tail.is_broken() {
         condition = Condition::Incomplete;
     }
-    for (_, stored) in rows {
+    for stored in rows {
         let (records, found) = match unseal(&stored) {
             Some(records) => (Some(stored.slice_ref(records)), Condition::Intact),
             None => (repair(&stored), Condition::Damaged),

@@ -52,11 +52,17 @@ pub(super) fn read_table(
             "the table {name} is incomplete"
         )));
     }
-    if pages.add(verifier.list_lost()).is_continue() {
+    let missed = verifier.list_missed();
+    let is_short = scan.is_broken() || !missed.is_empty();
+    let found = missed.into_iter().filter_map(|key| {
+        let value = scan.get(&key)?;
+        verifier.verify_entry(key, value)
+    });
+    if pages.add(found).is_continue() && pages.add(verifier.list_lost()).is_continue() {
         let _ = pages.flush();
     }
     Ok(match (verifier.condition(), table) {
-        (Condition::Intact, _) if scan.is_broken() => Condition::Damaged,
+        (Condition::Intact, _) if is_short => Condition::Damaged,
         (Condition::Incomplete, Table::Node | Table::Peers) => Condition::Damaged,
         (condition, _) => condition,
     })

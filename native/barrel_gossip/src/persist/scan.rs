@@ -1,26 +1,25 @@
-//! Iterates over the rows of a table of redb, also if some of its pages are damaged.
+//! Reads the rows of a table of redb, also if some of its pages are damaged.
 
+use std::cell::Cell;
 use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Once;
 
 use bytes::{Bytes, BytesMut};
-use redb::{OwnedRange, ReadOnlyTable, ReadTransaction, TableError};
+use redb::{OwnedRange, ReadOnlyTable, ReadTransaction, ReadableTableMetadata, TableError};
 
 use super::pages::PAGE_BYTES;
 use super::tables::definition;
 
 type Key = &'static [u8];
 
-/// The rows up to the first page that cannot be read, and then those after the last such page, backwards.
+/// The rows up to the first page that cannot be read. The caller finds later rows by their keys.
 /// An error of the operating system counts as such a page, so the caller must ask the file for one.
 pub(super) struct Scan {
     table: Option<ReadOnlyTable<Key, Key>>,
-    from: Bound<&'static [u8]>,
     range: Option<OwnedRange<Key, Key>>,
     /// Set by the first error.
     is_broken: bool,
-    /// The last key in the forward direction.
-    reached: Bytes,
     /// The rows share allocations, because small ones that another thread frees would stay in the heap
     /// of the disk thread.
     buffer: BytesMut,
@@ -36,12 +35,13 @@ impl Scan {
         let mut scan = Self {
             is_broken: table.is_none(),
             table: table.flatten(),
-            from,
             range: None,
-            reached: Bytes::new(),
             buffer: BytesMut::new(),
         };
-        scan.open_range();
+        if let Some(table) = &scan.table {
+            scan.range = attempt(|| Ok(table.range_owned((from, Bound::Unbounded))?));
+            scan.is_broken = scan.range.is_none();
+        }
         scan
     }
 
@@ -50,19 +50,23 @@ impl Scan {
         self.is_broken
     }
 
-    fn open_range(&mut self) {
-        if let Some(table) = &self.table {
-            self.range = attempt(|| Ok(table.range_owned((self.from, Bound::Unbounded))?));
-            self.is_broken |= self.range.is_none();
-        }
+    /// The number of rows that the table claims to have.
+    pub(super) fn claimed_len(&self) -> u64 {
+        let len = attempt(|| Ok(self.table.as_ref().map(ReadOnlyTable::len).transpose()?));
+        len.flatten().unwrap_or(0)
+    }
+
+    /// Returns the value of a row, unless it is missing or its page cannot be read.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        let table = self.table.as_ref()?;
+        attempt(|| {
+            let row = table.get_owned(key)?;
+            Ok(row.map(|value| Bytes::copy_from_slice(value.value())))
+        })?
     }
 
     fn read_row(&mut self) -> Result<Option<(Bytes, Bytes)>, redb::Error> {
-        let row = match &mut self.range {
-            Some(range) if self.is_broken => range.next_back(),
-            Some(range) => range.next(),
-            None => None,
-        };
+        let row = self.range.as_mut().and_then(Iterator::next);
         let Some((key, value)) = row.transpose()? else {
             return Ok(None);
         };
@@ -81,26 +85,33 @@ impl Iterator for Scan {
     type Item = (Bytes, Bytes);
 
     fn next(&mut self) -> Option<Self::Item> {
-        match attempt(|| self.read_row()) {
-            Some(Some((key, value))) if !self.is_broken => {
-                self.reached = key.clone();
-                Some((key, value))
-            }
-            Some(Some((key, value))) if key != self.reached => Some((key, value)),
-            None if !self.is_broken => {
-                self.is_broken = true;
-                self.open_range();
-                self.next()
-            }
-            _ => {
-                self.range = None;
-                None
-            }
+        let row = attempt(|| self.read_row());
+        if row.is_none() {
+            self.is_broken = true;
+            self.range = None;
         }
+        row.flatten()
     }
 }
 
-/// redb may panic on a damaged page. That is no bug, so it is not logged.
+thread_local! {
+    static IS_ATTEMPTING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// redb may panic on a damaged page, once for each key in it. That is no bug, so it is neither logged
+/// nor printed.
 pub(super) fn attempt<T>(read: impl FnOnce() -> Result<T, redb::Error>) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(read)).ok()?.ok()
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !IS_ATTEMPTING.get() {
+                print(info);
+            }
+        }));
+    });
+    let was_attempting = IS_ATTEMPTING.replace(true);
+    let result = panic::catch_unwind(AssertUnwindSafe(read));
+    IS_ATTEMPTING.set(was_attempting);
+    result.ok()?.ok()
 }

@@ -65,6 +65,11 @@ impl Verifier {
         None
     }
 
+    /// Returns the row keys of the entries that have a checksum, and no matching row so far.
+    pub(super) fn list_missed(&self) -> Vec<Bytes> {
+        self.checksums.entries().map(|(key, _)| key).collect()
+    }
+
     /// Returns [a row](damaged_row) for each entry that is lost, with its key if a checksum confirms that.
     /// An entry with a damaged row key is listed under both; the map knows which one it has.
     pub(super) fn list_lost(&mut self) -> Rows {

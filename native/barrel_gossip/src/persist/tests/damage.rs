@@ -1,12 +1,13 @@
 //! Damaged rows, and rows that a version without checksums has written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use barrel_node::damaged_row;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use redb::{ReadableDatabase, ReadableTableMetadata};
 
+use super::super::checksums::row_crc;
 use super::super::scan::attempt;
 use super::super::tables::{self, Change, Part, definition};
 use super::*;
@@ -138,6 +139,63 @@ fn a_flipped_bit_costs_only_its_entry_whose_key_stays_known() {
         );
         assert!(load(dir.path()) == expected);
         assert_eq!(kept_aside(dir.path()).len(), 1);
+    }
+}
+
+/// Zeroes each page that has these bytes.
+fn zero_pages_with(bytes: &mut [u8], pattern: &[u8]) {
+    for page in bytes.chunks_mut(4096) {
+        if contains(page, pattern) {
+            page.fill(0);
+        }
+    }
+}
+
+fn contains(bytes: &[u8], pattern: &[u8]) -> bool {
+    bytes.windows(pattern.len()).any(|found| found == pattern)
+}
+
+#[test]
+fn zeroed_pages_cost_only_their_own_entries() {
+    let (model, files) = make_file();
+    for hit in [&[100, 500][..], &[1, 300, ENTRIES], &[50, 150, 250, 350]] {
+        for mut bytes in files.clone() {
+            for seq in hit {
+                zero_pages_with(&mut bytes, account(*seq).as_bytes());
+            }
+            let left: BTreeSet<&[u8]> = (bytes.windows(account(1).len()))
+                .filter(|found| found.starts_with(b"account"))
+                .collect();
+            let mut expected = model.clone();
+            for seq in (1..=ENTRIES).filter(|seq| !left.contains(account(*seq).as_bytes())) {
+                expected.remove(&entry_key(seq));
+                expected.extend(damaged_row(entry_key(seq), None));
+            }
+            let dir = place(&bytes);
+            assert!(load(dir.path()) == expected, "{hit:?}");
+            assert!(load(dir.path()) == expected, "{hit:?}");
+        }
+    }
+}
+
+#[test]
+fn the_checksums_between_two_zeroed_chunks_still_verify_their_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = StoreFile::open(dir.path()).unwrap();
+    let mut backlog = Backlog::default();
+    let entries = (1..=3000).map(|seq| entry(seq, false));
+    backlog.add(to_writes(entries.chain([log("a log")])));
+    file.commit(&mut backlog).unwrap();
+    drop(file);
+    let mut bytes = fs::read(dir.path().join(FILE)).unwrap();
+    for (key, value) in [entry(300, false), entry(2600, false)] {
+        zero_pages_with(&mut bytes, &row_crc(&key, &value).to_be_bytes());
+    }
+    let dir = place(&bytes);
+    let found = load(dir.path());
+    for (key, value) in (1..=3000).step_by(100).map(|seq| entry(seq, false)) {
+        let has_checksum = contains(&bytes, &row_crc(&key, &value).to_be_bytes());
+        assert_eq!(found.get(&key), has_checksum.then_some(&value), "{key:?}");
     }
 }
 
