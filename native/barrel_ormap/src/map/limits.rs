@@ -44,7 +44,15 @@ impl LwwMap {
         let refusal = self.refusal?;
         let (from, to) = refusal.range;
         let is_missing = !self.covers_all(refusal.log.origin, refusal.log.inc, from, to);
-        (is_missing && self.now.mono < refusal.at + REFUSAL_LIFETIME).then_some(refusal.limit)
+        let is_recent = self.now.mono < refusal.at + REFUSAL_LIFETIME;
+        let has_ended = refusal.limit == Limit::ClockAhead && !self.is_parking_for(refusal.log);
+        (is_missing && is_recent && !has_ended).then_some(refusal.limit)
+    }
+
+    /// Whether parked entries may still keep out those of this log.
+    fn is_parking_for(&self, log: LogName) -> bool {
+        let mut parked = self.index.parked();
+        parked.len() >= self.config.max_parked || parked.any(|entry| *entry.log == log)
     }
 
     /// Returns the logs with entries that stay parked for more than a minute. Each has their number,

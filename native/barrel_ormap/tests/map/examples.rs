@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use barrel_ormap::delta::MAX_PAIR;
-use barrel_ormap::map::{ApplyError, Change, Config, Corrupt, PutError, RecordId};
+use barrel_ormap::map::{ApplyError, Change, Config, Corrupt, Limit, PutError, RecordId};
 use barrel_ormap::{LwwMap, Pair};
 
 use crate::cluster::{START, key_of, shown};
@@ -474,4 +474,23 @@ fn a_range_is_resent_only_if_it_is_complete_and_fits() {
     b.pull(&a);
     assert_eq!(range(&b, 4, 6), None, "it does not fit into a chunk");
     assert!(range(&b, 4, 5).is_some() && range(&b, 5, 6).is_some());
+}
+
+#[test]
+fn a_refusal_of_early_entries_ends_when_the_parked_ones_are_due() {
+    let small = Config {
+        max_parked_per_log: 2,
+        ..config()
+    };
+    let mut a = node(1, 1, small);
+    let mut ahead = node(2, 1, config());
+    ahead.now.wall_ms += 60_000;
+    for key in 0..5 {
+        ahead.put(&format!("{key}"), "value");
+    }
+    let delta = ahead.map.commit().expect("five writes");
+    assert_eq!(a.apply_from(&ahead, delta), Err(ApplyError::TooFarAhead));
+    assert_eq!(a.map.limit(), Some(Limit::ClockAhead));
+    a.pass(60);
+    assert_eq!((a.map.stats().parked, a.map.limit()), (0, None));
 }
