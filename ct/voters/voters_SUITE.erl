@@ -7,7 +7,7 @@
 
 -include_lib("stdlib/include/assert.hrl").
 
--import(majority_nodes, [boot/4, start/3, start_all/2, stop/1, cut_power/1]).
+-import(majority_nodes, [boot/4, start/3, start_all/2, start_all/3, stop/1, cut_power/1]).
 -import(majority_nodes, [add/2, assert_carts/2, await_working/1]).
 
 %% common_test
@@ -20,6 +20,7 @@
     a_cold_start_needs_a_value_only_for_stored_data/1,
     nodes_that_were_alone_agree_without_a_report/1,
     a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start/1,
+    a_disk_with_a_damaged_file_waits_for_its_former_peers/1,
     migrated_lists_of_voters_start_a_cluster/1
 ]).
 
@@ -36,6 +37,7 @@ all() ->
         a_cold_start_needs_a_value_only_for_stored_data,
         nodes_that_were_alone_agree_without_a_report,
         a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start,
+        a_disk_with_a_damaged_file_waits_for_its_former_peers,
         migrated_lists_of_voters_start_a_cluster
     ].
 
@@ -119,6 +121,33 @@ a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start(Config) ->
     Restored = start_all(Config, [d, e]),
     await_voters(Restored),
     assert_carts(hd(Restored), [tea]).
+
+%% Node 1 is the only contact, so without a value it would found a cluster with its old carts.
+a_disk_with_a_damaged_file_waits_for_its_former_peers(Config) ->
+    Env = [majority_nodes:contacts(Config, [1])],
+    [A, B, C] = Nodes = start_all(Config, [a, b, c], Env),
+    add(A, tea),
+    await_voters(Nodes),
+    stop(A),
+    add(B, milk),
+    cut_power([B, C]),
+    File = voters_file(Config, 1),
+    {ok, #{agreed := Agreed} = Stored} = barrel_p2p_term_file:read(File),
+    Damaged = [
+        <<"damage">>,
+        barrel_p2p_term_file:encode(Stored#{agreed := #{}}),
+        barrel_p2p_term_file:encode(Stored#{agreed := Agreed#{value := {no_id, []}}})
+    ],
+    AssertWaits = fun(Bytes) ->
+        ok = file:write_file(File, Bytes),
+        A = majority_nodes:start(Config, a, 1, Env),
+        _ = cluster:await_log(A, cluster:has_text(["the file of the voters is damaged"]), ?WAIT_MS),
+        majority_nodes:assert_waits(A, voters, [B, C]),
+        cluster:kill(A)
+    end,
+    lists:foreach(AssertWaits, Damaged),
+    Nodes = start_all(Config, [a, b, c], Env),
+    assert_carts(A, [tea, milk]).
 
 migrated_lists_of_voters_start_a_cluster(Config) ->
     [A, B, C] = Nodes = start_all(Config, [a, b, c]),

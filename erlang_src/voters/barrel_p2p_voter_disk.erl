@@ -32,22 +32,26 @@ read_migrated(Dir) ->
     end.
 
 decode({ok, #{disk := Disk, agreed := Agreed}}, FileId) ->
-    #{file_id := Written, original := Original, term := Term, value := Value, fence := Fence} = Agreed,
-    Stored = #{disk => Disk, original => Original, term => Term, value => decode_value(Value), fence => Fence},
-    case FileId of
-        Written -> {written, Stored};
-        _Other -> {unwritten, to_copy(Stored)}
+    case decode_agreed(Agreed) of
+        {ok, FileId, Stored} -> {written, Stored#{disk => Disk}};
+        {ok, _OtherFile, Stored} -> {unwritten, to_copy(Stored#{disk => Disk})};
+        error -> {error, damaged}
     end;
 decode({ok, _Other}, _FileId) ->
     {error, damaged};
 decode({error, _} = Error, _FileId) ->
     Error.
 
-decode_value(Encoded) ->
-    case barrel_p2p_voter_value:decode(Encoded) of
-        {ok, Value} -> Value;
-        error -> none
-    end.
+decode_agreed(#{file_id := FileId, original := Original, term := Term, value := Encoded, fence := Fence}) ->
+    case decode_value(Encoded) of
+        {ok, Value} -> {ok, FileId, #{original => Original, term => Term, value => Value, fence => Fence}};
+        error -> error
+    end;
+decode_agreed(_Other) ->
+    error.
+
+decode_value(none) -> {ok, none};
+decode_value(Encoded) -> barrel_p2p_voter_value:decode(Encoded).
 
 to_copy(#{disk := Disk, original := none} = Stored) -> to_copy(Stored#{original := Disk});
 to_copy(Stored) -> Stored#{disk := map_get(disk, new())}.
@@ -70,7 +74,15 @@ with_peers(Names, #{disk := Disk} = Stored) ->
     Stored#{value := barrel_p2p_voter_value:presume(lists:ukeysort(2, Voters), 0)}.
 
 report_unless_missing(Reason) when Reason =:= enoent; Reason =:= enotdir -> ok;
+report_unless_missing(damaged) -> report_damage();
 report_unless_missing(Reason) -> report_failure(Reason).
+
+report_damage() ->
+    barrel_p2p_log:report(warning, "the file of the voters is damaged, and is replaced", #{
+        directory => barrel_p2p_map_internal:dir(),
+        effect => <<"this node votes again once it is admitted, and a cold start waits for its former peers">>,
+        remedy => <<"check the disk">>
+    }).
 
 %% @doc Returns the state of an empty disk.
 -spec new() -> stored().
@@ -114,10 +126,7 @@ report_failure(Reason) ->
                 reason => Reason,
                 directory => barrel_p2p_map_internal:dir(),
                 effect => <<"a restart of all nodes may not wait for the newest data, or need force-start">>,
-                remedy => <<
-                    "make the directory writable for this node, or set node_dir to another; "
-                    "a damaged file is replaced"
-                >>
+                remedy => <<"make the directory writable for this node, or set node_dir to another">>
             });
         false ->
             ok
