@@ -23,6 +23,10 @@ all() ->
         a_damaged_state_is_fetched_again,
         a_state_without_a_copy_fails_on_every_node_until_it_is_given_up,
         no_entity_looks_new_after_the_loss_of_the_whole_file,
+        zeroed_pages_fail_only_their_own_keys,
+        a_key_whose_later_version_is_lost_does_not_get_the_earlier_state,
+        lost_keys_fail_all_entities_if_the_ledger_is_damaged_too,
+        a_damaged_note_of_the_store_is_refused_until_it_is_deleted,
         random_damage_gives_no_wrong_state
     ].
 
@@ -78,6 +82,77 @@ no_entity_looks_new_after_the_loss_of_the_whole_file(Config) ->
     remove_damaged_files(Config),
     cluster:await_equal(A, fun() -> read(1) end, [], ?WAIT_MS).
 
+zeroed_pages_fail_only_their_own_keys(Config) ->
+    A = start_alone(Config),
+    fill(A),
+    fill_pages(A),
+    majority_nodes:stop(A),
+    Lost = zero_pages(Config, [item(2), item(?KEYS)]),
+    ?assert(length(Lost) < ?KEYS, Lost),
+    Restart = fun() ->
+        A = start_alone(Config),
+        ?assertEqual(Lost, cluster:run(A, fun list_failing/0)),
+        ?assertEqual([], cluster:run(A, fun() -> read(new_key) end)),
+        ?assertEqual([map_entries_damaged, map_file_damaged], cluster:run(A, fun list_findings/0))
+    end,
+    Restart(),
+    majority_nodes:stop(A),
+    Restart(),
+    remove_damaged_files(Config),
+    cluster:await_equal(A, fun() -> read(2) end, [], ?WAIT_MS).
+
+a_key_whose_later_version_is_lost_does_not_get_the_earlier_state(Config) ->
+    A = start_alone(Config),
+    fill(A),
+    majority_nodes:stop(A),
+    A = start_alone(Config),
+    ok = cluster:run(A, fun() -> sys:suspend(find_helper(barrel_p2p_entity_map_sweeper)) end),
+    fill_pages(A),
+    {2, _} = cluster:call(A, barrel_p2p_entity, call, [carts, 7, {add, <<"a later item">>}]),
+    fill_pages(A),
+    HasSeveral = fun() -> is_map_key(7, map_get(several, read_ledger())) end,
+    true = cluster:await_equal(A, HasSeveral, true, ?WAIT_MS),
+    cluster:kill(A),
+    [] = zero_pages(Config, [<<"a later item">>]),
+    A = start_alone(Config),
+    ?assertEqual([7], cluster:run(A, fun list_failing/0)),
+    majority_nodes:stop(A),
+    A = start_alone(Config),
+    ?assertEqual([7], cluster:run(A, fun list_failing/0)).
+
+lost_keys_fail_all_entities_if_the_ledger_is_damaged_too(Config) ->
+    A = start_alone(Config),
+    fill(A),
+    fill_pages(A),
+    majority_nodes:stop(A),
+    [_ | _] = zero_pages(Config, [item(2)]),
+    flip(find_beside(Config, "keys-*"), [{10, 0}]),
+    A = start_alone(Config),
+    _ = cluster:await_log(A, cluster:has_text(["the keys of entities cannot be read whole"]), ?WAIT_MS),
+    ?assertEqual(lists:seq(1, ?KEYS), cluster:run(A, fun list_failing/0)),
+    majority_nodes:stop(A),
+    A = start_alone(Config),
+    ?assertEqual(lists:seq(1, ?KEYS), cluster:run(A, fun list_failing/0)).
+
+a_damaged_note_of_the_store_is_refused_until_it_is_deleted(Config) ->
+    A = start_alone(Config),
+    fill(A),
+    majority_nodes:stop(A),
+    File = find_beside(Config, "store-*"),
+    flip(File, [{10, 0}]),
+    A = majority_nodes:boot(Config, a, 1, [majority_nodes:contacts(Config, [1])]),
+    Start = fun(Name, Store) ->
+        Options = #{name => Name, module => compat_callbacks, store => Store},
+        cluster:call(A, barrel_p2p_entity, start_link, [Options])
+    end,
+    ?assertMatch({error, {store_changed, unknown, _}}, Start(carts, memory)),
+    ?assertMatch({error, {store_changed, unknown, _}}, Start(renamed, {map, other_states})),
+    {error, {store_changed, unknown, Remedy}} = Start(carts, {map, cart_states}),
+    [_, Named] = string:split(Remedy, "delete "),
+    ok = file:delete(Named),
+    majority_nodes:start_carts(A),
+    await_failing(A, []).
+
 %% Each round begins with the same disk. `list_failing/0' crashes on a wrong state.
 random_damage_gives_no_wrong_state(Config) ->
     Start = fun() -> start(Config, a, 1, [{min_members, 1}, {contact_nodes, []}]) end,
@@ -114,6 +189,24 @@ start_alone(Config) ->
 find_file(Config, Machine) ->
     filename:join([majority_nodes:disk(Config, Machine), "maps", "stores.redb"]).
 
+find_beside(Config, Pattern) ->
+    [File] = filelib:wildcard(filename:join(filename:dirname(find_file(Config, 1)), Pattern)),
+    File.
+
+%% Zeroes each page with one of these texts, and returns the keys whose item is then on no page.
+zero_pages(Config, Texts) ->
+    File = find_file(Config, 1),
+    {ok, Bytes} = file:read_file(File),
+    Zero = fun(Page) ->
+        case binary:match(Page, Texts) of
+            nomatch -> Page;
+            _Found -> <<0:4096/unit:8>>
+        end
+    end,
+    Damaged = <<<<(Zero(Page))/binary>> || <<Page:4096/binary>> <= Bytes>>,
+    ok = file:write_file(File, Damaged),
+    [Key || Key <- lists:seq(1, ?KEYS), binary:match(Damaged, item(Key)) =:= nomatch].
+
 flip_in_state(Config, Machine, Key) ->
     File = find_file(Config, Machine),
     {ok, Bytes} = file:read_file(File),
@@ -144,12 +237,23 @@ remove_damaged_files(Config) ->
 %%%===================================================================
 
 item(Key) ->
-    iolist_to_binary(io_lib:format("item of key ~3..0b", [Key])).
+    %% The items of all keys take several pages.
+    iolist_to_binary(io_lib:format("item of key ~3..0b~400c", [Key, $.])).
 
 fill(Node) ->
     cluster:run(Node, fun() ->
         [{1, _} = barrel_p2p_entity:call(carts, Key, {add, item(Key)}, ?WAIT_MS) || Key <- lists:seq(1, ?KEYS)]
     end).
+
+%% Adds other carts, so that the next write is on another page.
+fill_pages(Node) ->
+    cluster:run(Node, fun() ->
+        Add = fun() -> barrel_p2p_entity:call(carts, make_key(), {add, binary:copy(<<".">>, 1000)}) end,
+        [{1, _} = Add() || _ <- lists:seq(1, 10)]
+    end).
+
+make_key() ->
+    {other, os:system_time()}.
 
 await_failing(Node, Keys) ->
     cluster:await_equal(Node, fun list_failing/0, Keys, ?WAIT_MS).
@@ -172,7 +276,13 @@ read(Key) ->
     end.
 
 is_in_ledger(Key) ->
-    is_map_key(Key, barrel_p2p_entity_map_ledger:read(barrel_p2p_entity_spec:find(carts))).
+    is_map_key(Key, map_get(keys, read_ledger())).
+
+read_ledger() ->
+    barrel_p2p_entity_map_ledger:read(barrel_p2p_entity_spec:find(carts)).
+
+find_helper(Module) ->
+    barrel_p2p_entity_spec:fetch(Module, barrel_p2p_entity_spec:find(carts)).
 
 list_findings() ->
     Findings = barrel_p2p_doctor:findings(barrel_p2p_doctor:facts()),

@@ -16,11 +16,13 @@
 }.
 
 %% @doc Checks that entities may start with their store. A test may change it within one VM.
+%% `From' is `unknown' if a file that may name the former store cannot be read.
 -spec check(options()) -> ok | {error, {store_changed, From :: term(), Remedy :: binary()}}.
-check(#{store := Store} = Options) ->
-    case lists:filter(fun({_File, Note}) -> is_abandoned(Note, Store) end, list_former(Options)) of
+check(Options) ->
+    case lists:filter(fun({_File, Read}) -> is_abandoned(Read, Options) end, list_former(Options)) of
         [] -> ok;
-        [{File, Former} | _] -> refuse(Former, File)
+        [{File, {ok, Former}} | _] -> refuse(Former, File);
+        [{File, {error, Cause}} | _] -> refuse_unread(Cause, File)
     end.
 
 %% @doc Notes a store that has begun to serve. A disk that refuses this is reported elsewhere.
@@ -45,17 +47,23 @@ list_former(#{name := Name, module := Module, store := Store}) ->
     case read(Own) of
         no_directory ->
             [];
-        {ok, Note} ->
-            [{Own, Note}];
         %% other stores get no file, so their entities are new at each start
-        {error, _} when IsNoted ->
+        absent when IsNoted ->
             Notes = [{File, read(File)} || File <- list_files(filename:dirname(Own))],
-            [{File, Note} || {File, {ok, #{module := Same} = Note}} <- Notes, Same =:= Module];
-        {error, _} ->
-            []
+            lists:filter(fun({_File, Read}) -> may_be_of(Module, Read) end, Notes);
+        absent ->
+            [];
+        Read ->
+            [{Own, Read}]
     end.
 
-is_abandoned(#{name := Name, store := Before}, Store) ->
+may_be_of(Module, {ok, #{module := Noted}}) -> Noted =:= Module;
+may_be_of(_Module, {error, _}) -> true;
+may_be_of(_Module, absent) -> false.
+
+is_abandoned({error, _}, #{name := Name}) ->
+    barrel_p2p_entity_spec:find(Name) =:= undefined;
+is_abandoned({ok, #{name := Name, store := Before}}, #{store := Store}) ->
     Before =/= Store andalso
         lists:member(guarded, [read_trait(Before), read_trait(Store)]) andalso
         barrel_p2p_entity_spec:find(Name) =:= undefined.
@@ -72,14 +80,30 @@ refuse(#{name := Name, store := Before}, File) ->
     ok = barrel_p2p_log:report(error, What, #{former_name => Name, former_store => Before, remedy => Remedy}),
     {error, {store_changed, Before, Remedy}}.
 
+refuse_unread(Cause, File) ->
+    Remedy = <<
+        "check the disk; if no entities have changed their name or store since their last run, delete ",
+        File/binary
+    >>,
+    What = "entities do not start, because the file that names their last store cannot be read",
+    ok = barrel_p2p_log:report(error, What, #{cause => Cause, remedy => Remedy}),
+    {error, {store_changed, unknown, Remedy}}.
+
+%% A temporary file has an extension.
 list_files(Dir) ->
     case file:list_dir(Dir) of
-        {ok, Names} -> [filename:join(Dir, Name) || "store-" ++ _ = Name <- Names];
+        {ok, Names} -> [filename:join(Dir, Name) || "store-" ++ _ = Name <- Names, filename:extension(Name) =:= ""];
         {error, _} -> []
     end.
 
-read(undefined) -> no_directory;
-read(File) -> barrel_p2p_term_file:read(File).
+read(undefined) ->
+    no_directory;
+read(File) ->
+    %% The maps report a directory that cannot be read.
+    case filelib:is_regular(File, prim_file) of
+        true -> barrel_p2p_term_file:read(File);
+        false -> absent
+    end.
 
 find_file(Name) ->
     Digest = binary:encode_hex(erlang:md5(barrel_p2p_canonical:encode(Name))),

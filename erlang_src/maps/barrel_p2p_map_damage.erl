@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_damage).
 
 %% API
--export([keys/1, list_files/0, remedy/0]).
+-export([keys/1, is_possible/1, list_files/0, remedy/0]).
 %% Internal: runs in the process of the map
 -export([set/2]).
 
@@ -25,6 +25,11 @@ keys(Name) ->
         {ok, Keys} -> Keys;
         error -> []
     end.
+
+%% @doc Whether a map may lack stored entries, because the file is or was damaged, or cannot be read.
+-spec is_possible(barrel_p2p_map:name()) -> boolean().
+is_possible(Name) ->
+    barrel_p2p_map_sup:find_unreadable(Name) =/= error orelse keys(Name) =/= [] orelse list_files() =/= [].
 
 %% @doc Returns the damaged files that the node has kept aside, oldest first.
 -spec list_files() -> [file:filename_all()].

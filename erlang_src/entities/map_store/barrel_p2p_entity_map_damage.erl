@@ -4,12 +4,14 @@
 %%% @doc The keys that must not be loaded, because a disk has damaged one of their entries. They would look
 %%% new, or have an earlier state. The functions run in the caller.
 %%%
-%%% The map names the entries that it has lost. If it has lost a whole table, the ledger still has the keys.
+%%% The map names the entries that it has lost. If it has lost their keys or a whole table, the ledger still
+%%% has the keys: those without a state are incomplete, and those that had several versions are suspects.
 %%% A node that starts copies the gaps of the others, so it also asks them for these keys.
 -module(barrel_p2p_entity_map_damage).
 
 %% API
--export([is_damaged/2, is_hidden/2, local_keys/1, list_all/1, note_answers/2, follow_others/1]).
+-export([is_damaged/2, is_hidden/2, local_keys/1, list_all/1]).
+-export([note_suspects/3, note_answers/2, follow_others/1]).
 
 -export_type([keys/0]).
 
@@ -17,7 +19,7 @@
 -type key() :: barrel_p2p_entity:key().
 -type keys() :: [key()] | unknown.
 
-%% The most incomplete keys that an answer lists.
+%% The most incomplete keys, and the most suspects, that an answer lists.
 -define(MAX_LISTED, 1000).
 
 %% @doc Whether this key is damaged. Ask before reading its versions, because a repair can come in between.
@@ -55,9 +57,9 @@ join(Lists) ->
         false -> lists:uniq(lists:append(Lists))
     end.
 
-list_entries(#{store := {map, Map}}) ->
+list_entries(#{store := {map, Map}} = Spec) ->
     case barrel_p2p_map_damage:keys(Map) of
-        unknown -> unknown;
+        unknown -> barrel_p2p_entity_spec:fetch(suspects, Spec);
         MapKeys -> [Key || {Key, _Fence, _Kind} <- lists:map(fun barrel_p2p_entity_map_index:parse/1, MapKeys)]
     end.
 
@@ -65,6 +67,28 @@ list_incomplete(Spec) ->
     case barrel_p2p_entity_map_index:has_incomplete(Spec) andalso is_hidden(Spec, incomplete) of
         true -> barrel_p2p_entity_map_index:peek_incomplete(Spec, ?MAX_LISTED);
         false -> []
+    end.
+
+%% @doc Publishes the suspects of a map that has just been opened.
+-spec note_suspects(
+    barrel_p2p_entity_map_ledger:contents(), barrel_p2p_entity_map_ledger:list_keys(), spec()
+) -> ok.
+note_suspects(Ledger, ListKeys, #{store := {map, Map}} = Spec) ->
+    Suspects =
+        case barrel_p2p_map_damage:is_possible(Map) of
+            true -> find_suspects(Ledger, ListKeys());
+            false -> unknown
+        end,
+    barrel_p2p_entity_spec:publish(suspects, Suspects, Spec).
+
+%% A ledger that lacks something that the map has may lack more.
+find_suspects(#{keys := Known, several := Several, suspects := Earlier}, {Keys, Repeated}) ->
+    IsCurrent =
+        lists:all(fun({Key, _Fence}) -> is_map_key(Key, Known) end, Keys) andalso
+            lists:all(fun(Key) -> is_map_key(Key, Several) end, Repeated),
+    case IsCurrent andalso map_size(Several) =< ?MAX_LISTED of
+        true -> join([Earlier, maps:keys(Several)]);
+        false -> unknown
     end.
 
 %% @doc Records the damage that other nodes have reported. A node without an answer keeps its last report.

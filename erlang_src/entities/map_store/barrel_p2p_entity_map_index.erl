@@ -159,6 +159,7 @@ init(#{store := {map, Map}} = Spec) ->
         removed_own = ets:new(?MODULE, []),
         expiring = barrel_p2p_entity_map_expiry:new_table()
     },
+    ok = barrel_p2p_entity_spec:publish(suspects, unknown, Spec),
     ok = barrel_p2p_entity_spec:publish(incomplete, State#state.incomplete, Spec),
     ok = barrel_p2p_entity_spec:publish(removed_own, State#state.removed_own, Spec),
     ok = barrel_p2p_entity_spec:publish(expiring, State#state.expiring, Spec),
@@ -265,7 +266,11 @@ note_change(Key, #state{changed = Changed} = State) ->
     State#state{changed = Changed#{Key => []}}.
 
 %% Runs before the version is in the index.
-handle_write({Key, Fence, Kind}, #state{spec = Spec} = State) when Kind =/= receipt ->
+handle_write({Key, Fence, Kind} = Row, #state{spec = Spec, index = Index} = State) when Kind =/= receipt ->
+    case ets:lookup(Index, Key) of
+        [Other] when Other =/= Row -> ok = barrel_p2p_entity_map_ledger:note_versions(Spec, Key, several);
+        _NoSecond -> ok
+    end,
     ok = complete_key(Key, Fence, Kind, State),
     case is_own(Spec, Key, Fence) of
         true -> ok;
@@ -293,6 +298,10 @@ remove_entry({Key, Fence, Kind} = Row, #state{index = Index} = State) ->
         _ -> ok
     end,
     true = ets:delete_object(Index, Row),
+    case Others of
+        [_Last] -> ok = barrel_p2p_entity_map_ledger:note_versions(State#state.spec, Key, single);
+        _NoneOrSeveral -> ok
+    end,
     ok = release_own(Key, Fence, State),
     ok = maybe_forget_removed_own(Key, State),
     note_change(Key, State);
@@ -360,7 +369,9 @@ has_state(Rows) ->
 %% Runs in the process of the ledger. A key enters `Incomplete' before it leaves `Index'.
 list_known(Index, Incomplete) ->
     States = ets:select(Index, [{{'$1', '$2', state}, [{'>', '$2', 0}], [{{'$1', '$2'}}]}]),
-    States ++ ets:tab2list(Incomplete).
+    Keys = ets:select(Index, [{{'$1', '_', '_'}, [], ['$1']}]),
+    Repeated = Keys -- lists:uniq(Keys),
+    {States ++ ets:tab2list(Incomplete), lists:uniq(Repeated)}.
 
 %%%===================================================================
 %%% Syncs
@@ -411,12 +422,14 @@ follow({ok, #{options := #{prune_on_peer_down := true}}}, _State) ->
     {error, prune_on_peer_down};
 follow({ok, #{options := Options, table := Table}}, #state{spec = Spec, map = Map} = State) ->
     #state{index = Index, incomplete = Incomplete, expiring = Expiring} = State,
-    Known = barrel_p2p_entity_map_ledger:read(Spec),
+    #{keys := Known} = Ledger = barrel_p2p_entity_map_ledger:read(Spec),
     ok = barrel_p2p_map:subscribe(Map),
     lists:foreach(fun ets:delete_all_objects/1, [Index, Incomplete, Expiring]),
     Filled = barrel_p2p_map:fold(Map, fun add_entry/3, State#state{options = Options, source = Table}),
     maps:foreach(fun(Key, Fence) -> check_loss(Key, Fence, ets:lookup(Index, Key), Filled) end, Known),
-    ok = barrel_p2p_entity_map_ledger:rewrite(Spec, fun() -> list_known(Index, Incomplete) end),
+    ListKeys = fun() -> list_known(Index, Incomplete) end,
+    ok = barrel_p2p_entity_map_damage:note_suspects(Ledger, ListKeys, Spec),
+    ok = barrel_p2p_entity_map_ledger:rewrite(Spec, ListKeys),
     {ok, Filled};
 follow(error, _State) ->
     {error, no_such_map}.

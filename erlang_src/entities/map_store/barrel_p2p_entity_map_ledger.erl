@@ -6,15 +6,21 @@
 %%% A sync can remove the last state of a key before it brings the next one, also while the entities do not
 %%% run. The map keeps no trace of that, so after a restart only this file shows that the key is incomplete.
 %%%
+%%% The file also says which keys have several versions. If a disk damages entries and their keys, only
+%%% those could have an earlier state without being incomplete. They are the <em>suspects</em>.
+%%%
 %%% The file is a log of batches of changes, and is written anew when it has doubled. A change waits for up
 %%% to a second, which no request notices. A failing disk is ignored here, because the map reports it.
 -module(barrel_p2p_entity_map_ledger).
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, read/1, rewrite/2, add/3, remove/2, note_meeting/1, note_complete/1]).
+-export([start_link/1, read/1, rewrite/2, add/3, remove/2, note_versions/3]).
+-export([note_meeting/1, note_complete/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-export_type([contents/0, list_keys/0]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
@@ -22,10 +28,19 @@
 -type change() ::
     {add, key(), fence()}
     | {remove, key()}
+    | {{versions, key()}, single | several}
+    | {suspects, barrel_p2p_entity_map_damage:keys()}
     | {has_met_nodes, boolean()}
     | {complete_at, WallMs :: integer()}.
--type contents() :: #{keys := #{key() => fence()}, has_met_nodes := boolean(), complete_at := WallMs :: integer()}.
--type list_keys() :: fun(() -> [{key(), fence()}]).
+-type contents() :: #{
+    keys := #{key() => fence()},
+    several := #{key() => []},
+    suspects := barrel_p2p_entity_map_damage:keys(),
+    has_met_nodes := boolean(),
+    complete_at := WallMs :: integer()
+}.
+%% The keys that have a state or are incomplete, and those that have several versions.
+-type list_keys() :: fun(() -> {[{key(), fence()}], Several :: [key()]}).
 
 -record(state, {
     spec :: spec(),
@@ -49,9 +64,9 @@
 start_link(Spec) ->
     gen_server:start_link(?MODULE, Spec, []).
 
-%% @doc Returns the keys of the file, each with the fence of a state that it has had. Publishes the items
-%% `has_met_nodes' and `complete_at'. The map must be open.
--spec read(spec()) -> #{key() => fence()}.
+%% @doc Returns the contents of the file. Each of its `keys' has the fence of a state that it has had.
+%% Publishes the items `has_met_nodes' and `complete_at'. The map must be open.
+-spec read(spec()) -> contents().
 read(Spec) ->
     gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), read, infinity).
 
@@ -69,6 +84,11 @@ add(Spec, Key, Fence) ->
 -spec remove(spec(), key()) -> ok.
 remove(Spec, Key) ->
     send({remove, Key}, Spec).
+
+%% @doc Records that a key has got a second version, or has only one again.
+-spec note_versions(spec(), key(), single | several) -> ok.
+note_versions(Spec, Key, Count) ->
+    send({{versions, Key}, Count}, Spec).
 
 %% @doc Records that this node has known another one.
 -spec note_meeting(spec()) -> ok.
@@ -95,14 +115,14 @@ init(Spec) ->
     _ = process_flag(trap_exit, true),
     {ok, #state{spec = Spec}}.
 
--spec handle_call(read, gen_server:from(), #state{}) -> {reply, #{key() => fence()}, #state{}}.
+-spec handle_call(read, gen_server:from(), #state{}) -> {reply, contents(), #state{}}.
 handle_call(read, _From, #state{spec = #{store := {map, Map}} = Spec} = State) ->
     Appended = append(State),
     File = find_file(Map),
-    #{keys := Keys} = Contents = read_contents(File, Map),
+    Contents = read_contents(File, Map),
     ok = barrel_p2p_entity_spec:publish(has_met_nodes, map_get(has_met_nodes, Contents), Spec),
     ok = barrel_p2p_entity_spec:publish(complete_at, map_get(complete_at, Contents), Spec),
-    {reply, Keys, Appended#state{file = File}}.
+    {reply, Contents, Appended#state{file = File}}.
 
 -spec handle_cast({rewrite, list_keys()} | {change, change()}, #state{}) -> {noreply, #state{}}.
 handle_cast(_Message, #state{file = none} = State) ->
@@ -145,28 +165,51 @@ find_file(Map) ->
 %% A map without this file is of a cluster, or of an earlier release.
 -spec read_contents(binary() | none, barrel_p2p_map:name()) -> contents().
 read_contents(File, Map) ->
-    Empty = #{keys => #{}, has_met_nodes => true, complete_at => os:system_time(millisecond)},
+    Empty = #{
+        keys => #{},
+        several => #{},
+        suspects => unknown,
+        has_met_nodes => true,
+        complete_at => os:system_time(millisecond)
+    },
     case begins_anew(Map) of
-        true -> Empty#{has_met_nodes := false};
+        true -> Empty#{suspects := [], has_met_nodes := false};
         false -> lists:foldl(fun apply_change/2, Empty, read_changes(File))
     end.
 
 %% A map that has never had a write was deleted, unless its file is unreadable or was damaged.
 begins_anew(Map) ->
     barrel_p2p_map_mark:select(Map, barrel_p2p_map_mark:new()) =:= [] andalso
-        barrel_p2p_map_sup:find_unreadable(Map) =:= error andalso
-        barrel_p2p_map_damage:list_files() =:= [].
+        not barrel_p2p_map_damage:is_possible(Map).
 
 read_changes(none) ->
     [];
 read_changes(File) ->
     case prim_file:read_file(File) of
-        {ok, Bytes} -> decode(Bytes);
-        {error, _} -> []
+        {ok, Bytes} -> check_end(decode(Bytes, []), File);
+        {error, Absent} when Absent =:= enoent; Absent =:= enotdir -> [];
+        {error, Cause} -> check_end({Cause, []}, File)
     end.
+
+check_end({complete, Changes}, _File) ->
+    Changes;
+check_end({torn, Changes}, _File) ->
+    Changes ++ [{suspects, unknown}];
+check_end({Cause, Changes}, File) ->
+    ok = barrel_p2p_log:report(warning, "the list of the keys of entities cannot be read whole", #{
+        file => File,
+        cause => Cause,
+        effect => <<"a key whose state this node lacks can look new until a sync has brought it">>,
+        remedy => <<"check the disk; the node writes the list anew from its map">>
+    }),
+    Changes ++ [{suspects, unknown}].
 
 apply_change({add, Key, Fence}, #{keys := Keys} = Contents) -> Contents#{keys := Keys#{Key => Fence}};
 apply_change({remove, Key}, #{keys := Keys} = Contents) -> Contents#{keys := maps:remove(Key, Keys)};
+apply_change({{versions, Key}, several}, #{several := Several} = Contents) ->
+    Contents#{several := Several#{Key => []}};
+apply_change({{versions, Key}, single}, #{several := Several} = Contents) ->
+    Contents#{several := maps:remove(Key, Several)};
 apply_change({Item, Value}, Contents) -> Contents#{Item => Value}.
 
 append(#state{unwritten = []} = State) ->
@@ -182,10 +225,21 @@ write_anew(#state{spec = Spec, file = File, list_keys = ListKeys} = State) ->
     case barrel_p2p_entity_map_survey:attempt(ListKeys, index_has_stopped) of
         index_has_stopped ->
             append(State);
-        Keys ->
-            Changes = Items ++ [{add, Key, Fence} || {Key, Fence} <- Keys],
+        {Keys, Several} ->
+            Changes = lists:append([
+                [{suspects, list_lasting_suspects(Spec)} | Items],
+                [{add, Key, Fence} || {Key, Fence} <- Keys],
+                [{{versions, Key}, several} || Key <- Several]
+            ]),
             Room = count_room(barrel_p2p_term_file:replace_bytes(File, encode(Changes)), Changes),
             State#state{unwritten = [], room = Room}
+    end.
+
+%% The file is about to describe the damaged map, and would no longer show them.
+list_lasting_suspects(#{store := {map, Map}} = Spec) ->
+    case barrel_p2p_map_damage:is_possible(Map) of
+        true -> barrel_p2p_entity_spec:fetch(suspects, Spec);
+        false -> []
     end.
 
 count_room(ok, Changes) -> max(?MIN_ROOM, length(Changes));
@@ -195,11 +249,20 @@ encode(Changes) ->
     Bytes = term_to_binary(Changes),
     [<<(byte_size(Bytes)):32, (erlang:crc32(Bytes)):32>>, Bytes].
 
-%% A crash can leave the last batch torn.
-decode(<<Size:32, Checksum:32, Bytes:Size/binary, Rest/binary>>) when Size > 0 ->
+%% A crash can leave the last batch torn, but not the first, which replaces the file.
+decode(<<Size:32, Checksum:32, Bytes:Size/binary, Rest/binary>>, Batches) when Size > 0 ->
     case erlang:crc32(Bytes) of
-        Checksum -> binary_to_term(Bytes) ++ decode(Rest);
-        _ -> []
+        Checksum -> decode(Rest, [binary_to_term(Bytes) | Batches]);
+        _Other when Rest =:= <<>> -> end_early(Batches);
+        _Other -> {damaged, join_batches(Batches)}
     end;
-decode(_End) ->
-    [].
+decode(<<>>, [_ | _] = Batches) ->
+    {complete, join_batches(Batches)};
+decode(_Rest, Batches) ->
+    end_early(Batches).
+
+end_early([]) -> {damaged, []};
+end_early(Batches) -> {torn, join_batches(Batches)}.
+
+join_batches(Batches) ->
+    lists:append(lists:reverse(Batches)).

@@ -100,7 +100,7 @@ missing({Map, Keys}) ->
     barrel_p2p_finding:new(map_entries_damaged, error, What, barrel_p2p_map_damage:remedy(), #{map => Map}).
 
 describe_keys(unknown) ->
-    "their keys are unknown, so no entity of this map starts here";
+    "their keys are unknown; an entity that may have had one of them does not start";
 describe_keys(Keys) when length(Keys) =< ?MAX_SHOWN ->
     names(Keys);
 describe_keys(Keys) ->
