@@ -118,6 +118,7 @@
     F(map_reject,             4) \
     F(map_show,               4) \
     F(map_sort,               4) \
+    F(map_stamp,              4) \
     F(map_marks,              2) \
     F(map_load,               3) \
     F(map_flush,              3) \

@@ -141,7 +141,7 @@
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
 -export([map_erase/4, map_await_copies/6, map_load/3, map_flush/3]).
--export([map_remove_exact/5, map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
+-export([map_remove_exact/5, map_sort/4, map_stamp/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
     dist_open/3,
@@ -980,11 +980,11 @@ map_remove(_Node, _Id, _Map, _Key) -> not_loaded().
     ok | {error, busy | closed}.
 map_erase(_Node, _Id, _Map, _Key) -> not_loaded().
 
-%% @doc Like {@link map_remove/4}, but removes only this value, and no later write of any node.
+%% @doc Like {@link map_remove/4}, but removes only the write with this value or stamp, and no later one of any node.
 -spec map_remove_exact(
-    node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary(), Value :: binary()
+    node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary(), Write :: binary() | pos_integer()
 ) -> ok | {error, busy | closed}.
-map_remove_exact(_Node, _Id, _Map, _Key, _Value) -> not_loaded().
+map_remove_exact(_Node, _Id, _Map, _Key, _Write) -> not_loaded().
 
 %% @doc Waits at most `Ms' until `Others' other nodes have the key's current entry or a later one. The event
 %% `{written, Id, {ok, copied | timeout | busy | no_such_map | no_entry}}' follows. With a list of names, the
@@ -1013,6 +1013,12 @@ map_show(_Node, _Id, _Map, _After) -> not_loaded().
 -spec map_sort(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Keys :: [binary()]) ->
     ok | {error, busy | closed}.
 map_sort(_Node, _Id, _Map, _Keys) -> not_loaded().
+
+%% @doc Requests the value of a key with the stamp of its write. The event `{written, Id, {ok, {Stamp, Value} | none}}'
+%% follows.
+-spec map_stamp(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary()) ->
+    ok | {error, busy | closed}.
+map_stamp(_Node, _Id, _Map, _Key) -> not_loaded().
 
 %% @doc Requests the applied operations of each open map. The event `{written, Id, {ok, [{Map, Mark}]}}' follows.
 -spec map_marks(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.

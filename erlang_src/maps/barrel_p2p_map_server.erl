@@ -98,7 +98,7 @@
 %% With `always' a removal is written also for a key without a value.
 -type write() ::
     {put, Key :: binary(), Value :: binary()}
-    | {remove, Key :: binary(), if_present | always | {exactly, Value :: binary()}}.
+    | {remove, Key :: binary(), if_present | always | {exactly, ValueOrStamp :: binary() | pos_integer()}}.
 
 %% `with_request' sends a request for copies behind the write. Its answer goes to the alias.
 -type call() :: write() | {with_request, write(), {Alias :: reference(), fun()}}.

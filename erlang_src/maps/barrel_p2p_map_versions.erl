@@ -6,14 +6,38 @@
 -module(barrel_p2p_map_versions).
 
 %% API
--export([remove_exact/3, newest_first/2, send_put/3, send_remove/2]).
+-export([get_stamped/2, remove_exact/3, newest_first/2, send_put/3, send_remove/2]).
+
+-export_type([stamp/0]).
 
 -type name() :: barrel_p2p_map:name().
 -type key() :: barrel_p2p_map:key().
+-type value() :: barrel_p2p_map:value().
+%% The time of a write by the hybrid clock. It is the same on all replicas, and rises with each write of a key.
+-type stamp() :: pos_integer().
 
-%% @doc Removes each key if it has this value, in this order. A later write survives, also one that has not
-%% arrived yet. The removals share one wait for the disk, and the copies are those of the last one.
--spec remove_exact(name(), [{key(), barrel_p2p_map:value()}], barrel_p2p_map:write_options()) ->
+-define(BUSY_RETRY_MS, 100).
+
+%% @doc Returns the value of a key with its stamp. It may be newer than that of `barrel_p2p_map:get/2'.
+%% `error': the gossip node does not run, has no such value, or has recalled it without its stamp.
+-spec get_stamped(name(), key()) -> {ok, value(), stamp()} | error.
+get_stamped(Name, Key) ->
+    Map = barrel_p2p_map_sup:id(Name),
+    KeyBytes = barrel_p2p_canonical:encode(Key),
+    case barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_stamp(Node, Id, Map, KeyBytes) end) of
+        {ok, {Stamp, Bytes}} ->
+            decode_stamped(Bytes, Stamp);
+        {error, busy} ->
+            timer:sleep(?BUSY_RETRY_MS),
+            get_stamped(Name, Key);
+        _NoneOrClosed ->
+            error
+    end.
+
+%% @doc Removes each key if it has this value, and this stamp if there is one, in this order. A later write
+%% survives, also one that has not arrived yet. The removals share one wait for the disk, and the copies
+%% are those of the last one.
+-spec remove_exact(name(), [{key(), value(), stamp() | none}], barrel_p2p_map:write_options()) ->
     ok | {error, barrel_p2p_map:copies_error()}.
 remove_exact(_Name, [], _Options) ->
     ok;
@@ -57,16 +81,24 @@ send(Name, Write) ->
             ok
     end.
 
-to_removal({Key, Value}) ->
-    {remove, barrel_p2p_canonical:encode(Key), {exactly, barrel_p2p_term:encode(Value)}}.
+decode_stamped(Bytes, Stamp) ->
+    case barrel_p2p_term:decode(Bytes) of
+        {ok, Value} -> {ok, Value, Stamp};
+        {error, _} -> error
+    end.
+
+to_removal({Key, Value, none}) ->
+    {remove, barrel_p2p_canonical:encode(Key), {exactly, barrel_p2p_term:encode(Value)}};
+to_removal({Key, _Value, Stamp}) ->
+    {remove, barrel_p2p_canonical:encode(Key), {exactly, Stamp}}.
 
 %% The map may have been busy, or another release of OTP may have encoded a value differently.
 remove_remaining(_Name, [], _Options) ->
     ok;
-remove_remaining(Name, [{Key, Value} | Later], Options) ->
+remove_remaining(Name, [{Key, Value, _Stamp} = Entry | Later], Options) ->
     Result =
         case barrel_p2p_map:get(Name, Key) of
-            {ok, Value} -> remove_as_stored(Name, barrel_p2p_canonical:encode(Key), Value, Options);
+            {ok, Value} -> barrel_p2p_map:write_with_copies(Name, to_removal(add_stamp(Name, Entry)), Options);
             _Removed -> ok
         end,
     case Result of
@@ -74,16 +106,10 @@ remove_remaining(Name, [{Key, Value} | Later], Options) ->
         {error, _} -> Result
     end.
 
-remove_as_stored(Name, KeyBytes, Value, Options) ->
-    Map = barrel_p2p_map_sup:id(Name),
-    Prefix = binary:part(KeyBytes, 0, byte_size(KeyBytes) - 1),
-    case barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_show(Node, Id, Map, Prefix) end) of
-        {error, _} ->
-            {error, busy};
-        {_OkOrMore, Page} ->
-            Stored = proplists:get_value(KeyBytes, Page),
-            case is_binary(Stored) andalso barrel_p2p_term:decode(Stored) of
-                {ok, Value} -> barrel_p2p_map:write_with_copies(Name, {remove, KeyBytes, {exactly, Stored}}, Options);
-                _Changed -> ok
-            end
-    end.
+add_stamp(Name, {Key, Value, none} = Entry) ->
+    case get_stamped(Name, Key) of
+        {ok, Value, Stamp} -> {Key, Value, Stamp};
+        _Changed -> Entry
+    end;
+add_stamp(_Name, Entry) ->
+    Entry.

@@ -235,6 +235,8 @@ pub enum Answer {
     Marks(Vec<(Topic, Vec<u8>)>),
     /// The state of a goal.
     Progress(Progress),
+    /// The stamp and the value of a key of a map, if it has them.
+    Stamped(Option<(u64, Vec<u8>)>),
     /// The names of nodes.
     Names(Vec<Arc<str>>),
 }

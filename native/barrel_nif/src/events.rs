@@ -90,6 +90,8 @@ fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
         Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
         Answer::Progress(Progress::SourceLost) => atom(env, "source_lost").encode(env),
         Answer::Progress(Progress::CutOff) => atom(env, "cut_off").encode(env),
+        Answer::Stamped(Some((stamp, value))) => (stamp, binary(env, value)).encode(env),
+        Answer::Stamped(None) => atom(env, "none").encode(env),
         Answer::Names(names) => {
             let names = names.iter().map(|name| text(env, name));
             names.collect::<Vec<_>>().encode(env)

@@ -181,6 +181,7 @@ fn map_erase<'a>(
     }))
 }
 
+/// Removes one write of a key, which is given by its value or by its stamp.
 #[rustler::nif]
 fn map_remove_exact<'a>(
     env: Env<'a>,
@@ -188,16 +189,60 @@ fn map_remove_exact<'a>(
     id: u64,
     map: u64,
     key: Binary<'a>,
-    value: Binary<'a>,
+    write: Term<'a>,
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let key = key.as_slice().to_vec();
-    let value = value.as_slice().to_vec();
+    let write = match write.decode::<Binary<'a>>() {
+        Ok(value) => Write::Value(value.as_slice().to_vec()),
+        Err(_) => Write::Stamp(write.decode()?),
+    };
+    let remove = move |node: &mut Node, now| {
+        let value = match write {
+            Write::Value(value) => value,
+            Write::Stamp(wanted) => match find_stamped(node, map, &key) {
+                Some((stamp, value)) if stamp == wanted => value,
+                _ => return Ok(()),
+            },
+        };
+        node.map_remove_exact(now, map, &key, &value)
+    };
     Ok(with_gossip(env, &node, |running| {
-        let remove = move |node: &mut Node, now| node.map_remove_exact(now, map, &key, &value);
         running.gossip.write_map(id, map, remove)?;
         Ok(atoms::ok().encode(env))
     }))
+}
+
+/// What identifies the write that `map_remove_exact` removes.
+enum Write {
+    Value(Vec<u8>),
+    Stamp(u64),
+}
+
+/// Reports the value of a key with the stamp of its write.
+#[rustler::nif]
+fn map_stamp<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    map: u64,
+    key: Binary<'a>,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    let key = key.as_slice().to_vec();
+    let find = move |node: &mut Node, _| Answer::Stamped(find_stamped(node, map, &key));
+    Ok(with_gossip(env, &node, |running| {
+        running.gossip.query(id, find)?;
+        Ok(atoms::ok().encode(env))
+    }))
+}
+
+/// All recalled values have one stamp at the time 0, which therefore identifies no write.
+fn find_stamped(node: &Node, map: Topic, key: &[u8]) -> Option<(u64, Vec<u8>)> {
+    let map = node.map(map)?;
+    let (stamp, _writer) = map.stamp(key)?;
+    let value = map.get(key)?;
+    (stamp.wall_time() > 0).then(|| (stamp.to_u64(), value.to_vec()))
 }
 
 /// Reports when `others` other replicas have the current entry of a key, or after `ms`. `None` stands
