@@ -13,7 +13,8 @@ export BARREL_P2P_PREVIOUS=$libs/barrel_p2p
 export BARREL_P2P_JOBS=${BARREL_P2P_JOBS:-$(getconf _NPROCESSORS_ONLN)}
 
 code=0
-bash tools/ct.sh compat rolling_upgrade sample_rollback mixed_cluster mixed_maps mixed_jobs mixed_tools || code=$?
+bash tools/ct.sh compat rolling_upgrade sample_rollback mixed_cluster mixed_maps mixed_entities mixed_jobs \
+    mixed_tools || code=$?
 if bash tools/with_ra.sh true; then
     bash tools/with_ra.sh bash tools/ct.sh mixed_raft sample_rollback \
         rolling_upgrade:a_rolling_upgrade_and_its_rollback_lose_nothing_with_raft || code=$?

@@ -18,6 +18,7 @@
 %% Cases
 -export([no_order_loses_a_state/1, no_order_loses_a_merging_state/1]).
 -export([sides_that_continue_one_version_keep_all_updates/1, earlier_steps_do_not_delay_the_sweep_of_a_changed_key/1]).
+-export([sides_with_equal_states_list_their_updates/1]).
 -export([a_sweep_that_stops_in_its_wait_leaves_no_receipt_without_a_version/1]).
 %% The entity
 -export([init/2, handle_call/3, merge/3]).
@@ -49,6 +50,7 @@ all() ->
         no_order_loses_a_state,
         no_order_loses_a_merging_state,
         sides_that_continue_one_version_keep_all_updates,
+        sides_with_equal_states_list_their_updates,
         earlier_steps_do_not_delay_the_sweep_of_a_changed_key,
         a_sweep_that_stops_in_its_wait_leaves_no_receipt_without_a_version
     ].
@@ -62,6 +64,11 @@ no_order_loses_a_merging_state(Config) ->
 sides_that_continue_one_version_keep_all_updates(Config) ->
     Node = start_node(Config),
     ?assertEqual(ok, cluster:call(Node, erlang, apply, [fun continue_on_all_sides/0, []], infinity)).
+
+sides_with_equal_states_list_their_updates(Config) ->
+    Node = start_node(Config),
+    Results = cluster:call(Node, erlang, apply, [fun reach_equal_states/0, []], infinity),
+    ?assertEqual([{[tea], [{state, {[tea], 0}}]}, {[milk], [{state, {[], 0}}]}], Results).
 
 earlier_steps_do_not_delay_the_sweep_of_a_changed_key(Config) ->
     Node = start_node(Config),
@@ -131,6 +138,26 @@ continue_on_all_sides() ->
     ok = map_network:set_sides([[Map] || Map <- Maps]),
     #run{added = [_, _, _]} = Added = lists:foldl(fun(Map, Run) -> step(add, Map, 1, Run) end, Started, Maps),
     check_end(heal(Added)).
+
+%% Both sides make the same update of one key. In the other key, the minority returns to the state that
+%% the majority has continued. Returns the items and the losses of each key.
+reach_equal_states() ->
+    Started = start_replicas(test_entity, [a, b, c]),
+    Set = fun(Map, Key, Items) -> ok = barrel_p2p_entity:call(Map, Key, {set, {Items, 0}}, ?WAIT_MS) end,
+    [Set(a, Key, Items) || Key <- [1, 3], Items <- [[first], []]],
+    ok = map_network:set_sides([[a, b], [c]]),
+    [Set(Map, 1, [tea]) || Map <- [a, c]],
+    Set(a, 3, [milk]),
+    [Set(c, 3, Items) || Items <- [[tea], []]],
+    Healed = heal(Started),
+    Describe = fun(Key) ->
+        ok = unload(a, Key),
+        {ok, Items} = request(a, Key, fun read/2, Healed),
+        {Items, list_lost(a, Key)}
+    end,
+    Results = lists:map(Describe, [1, 3]),
+    ok = check_end(Healed),
+    Results.
 
 %% The sweeper cannot have a key rewritten while it starts. Ten such steps would reach the longest backoff.
 change_a_starting_key() ->

@@ -13,7 +13,8 @@
 -export([
     a_whole_cluster_keeps_one_entry_for_each_key/1,
     a_majority_beside_a_dead_member_also_keeps_the_receipt/1,
-    a_minority_also_keeps_the_oldest_version/1
+    a_minority_also_keeps_the_oldest_version/1,
+    a_half_keeps_no_state_that_it_has_deleted/1
 ]).
 
 -define(WAIT_MS, 60000).
@@ -30,7 +31,8 @@ groups() ->
         {deploys, [parallel], [
             a_whole_cluster_keeps_one_entry_for_each_key,
             a_majority_beside_a_dead_member_also_keeps_the_receipt,
-            a_minority_also_keeps_the_oldest_version
+            a_minority_also_keeps_the_oldest_version,
+            a_half_keeps_no_state_that_it_has_deleted
         ]}
     ].
 
@@ -42,6 +44,24 @@ a_majority_beside_a_dead_member_also_keeps_the_receipt(Config) ->
 
 a_minority_also_keeps_the_oldest_version(Config) ->
     deploy(Config, #{live => [a3, b3], dead => [c3, d3, e3], standing => minority, deploys => 30, entries => 3}).
+
+%% The receipts of the markers go when the other node has returned.
+a_half_keeps_no_state_that_it_has_deleted(Config) ->
+    [A, B] = start_cluster(Config, [a4, b4]),
+    await_standing(A, majority),
+    cluster:kill(B),
+    await_standing(A, half),
+    add_to_all(A, 1),
+    Delete = fun() -> [barrel_p2p_entity:delete(counters, Key) || Key <- lists:seq(1, ?KEYS)] end,
+    ?assertEqual([ok], lists:usort(cluster:run(A, Delete))),
+    await_size(A, 2),
+    ?assertEqual([], [MapKey || {_Key, _Fence} = MapKey <- cluster:call(A, barrel_p2p_map, keys, [states])]),
+    B = cluster:restart(?config(cluster, Config), B),
+    join(B, A),
+    start_entities(B),
+    lists:foreach(fun(Node) -> await_size(Node, 1) end, [A, B]),
+    ?assertEqual({ok, []}, cluster:call(B, barrel_p2p_entity, stored_keys, [counters])),
+    ?assertEqual({ok, []}, cluster:call(B, barrel_p2p_entity, losses, [counters])).
 
 %% A deploy restarts each living node, and updates each key after the stop and after the start.
 deploy(Config, #{live := Live, dead := Dead, standing := Standing, deploys := Deploys, entries := Entries}) ->

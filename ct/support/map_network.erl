@@ -49,7 +49,7 @@
 %% The functions through which the store reaches other nodes.
 -define(SEAMS, [
     {barrel_p2p_map, [{write, 3}, {write_with_copies, 3}]},
-    {barrel_p2p_map_versions, [{send, 2}]},
+    {barrel_p2p_map_versions, [{send, 2}, {get_stamped, 2}]},
     {barrel_p2p_map_copies, [{await_everywhere, 4}]},
     {barrel_p2p_entity_map_survey, [{writers, 0}]},
     {barrel_p2p_entity_map_rank, [{next_fence, 4}]},
@@ -193,6 +193,11 @@ handle_call({Map, unreachable, []}, _From, State) ->
     {reply, maps:keys(State#state.replicas) -- [Map | peers(Map, State)], State};
 handle_call({Map, fetch_from_all, _}, _From, State) ->
     {reply, ok, lists:foldl(fun(Peer, Acc) -> fetch(Peer, Map, Acc) end, State, peers(Map, State))};
+handle_call({Map, get_stamped, [_, MapKey]}, _From, State) ->
+    case (replica(Map, State))#replica.entries of
+        #{MapKey := #entry{order = {Stamp, _}, content = {value, Value}}} -> {reply, {ok, Value, Stamp}, State};
+        _ -> {reply, error, State}
+    end;
 handle_call({Map, await_everywhere, [_, MapKeys | _]}, _From, State) ->
     {reply, MapKeys, copy(Map, MapKeys, State)};
 handle_call({Map, write_with_copies, [_, {_, Bytes, _} = Write | _]}, _From, State) ->
@@ -230,10 +235,10 @@ write(Map, {Operation, KeyBytes, Argument}, State) ->
     case {Operation, Argument, Old} of
         {put, Bytes, _} ->
             apply_entry(Map, MapKey, New#entry{content = {value, binary_to_term(Bytes)}}, State);
-        {remove, {exactly, Bytes}, #entry{order = {Stamp, _}, content = {value, Value}}} ->
-            case binary_to_term(Bytes) of
-                Value -> apply_entry(Map, MapKey, New#entry{order = {Stamp, 1}}, State);
-                _Other -> State
+        {remove, {exactly, Write}, #entry{order = {Stamp, _}, content = {value, Value}}} ->
+            case Write =:= Stamp orelse Write =:= barrel_p2p_term:encode(Value) of
+                true -> apply_entry(Map, MapKey, New#entry{order = {Stamp, 1}}, State);
+                false -> State
             end;
         {remove, _Mode, #entry{content = {value, _}}} ->
             apply_entry(Map, MapKey, New, State);

@@ -159,7 +159,7 @@ list_foreign_members() ->
 grant(Times, #state{spec = #{name := Name, pid := Host}} = State) ->
     ok = barrel_p2p_rows:remove(?MODULE, Name),
     Host ! {?MODULE, granted},
-    State#state{claim = {granted, lists:min([os:system_time(millisecond) | Times])}, cleared = []}.
+    State#state{claim = {granted, lists:min([barrel_p2p_clock:now(millisecond) | Times])}, cleared = []}.
 
 refuse({_Since, User, Node}, #state{spec = #{name := Name, pid := Host}, map = Map} = State) ->
     Refusal = #{entities => Name, map => Map, used_by => User, peer => Node},

@@ -88,10 +88,18 @@ choose_winner(NewestFirst, Map) ->
 
 resolve([#{content := Content} = Winner | _] = Rivals, Versions, Key, Spec) ->
     OldestMs = barrel_p2p_entity_map_expiry:oldest_ms(),
-    {Mergeable, Others} = barrel_p2p_entity_map_lineage:sort_out_losers(Rivals, Versions, OldestMs),
+    Distinct = drop_equal_losers(Rivals, Spec),
+    {Mergeable, Others} = barrel_p2p_entity_map_lineage:sort_out_losers(Distinct, Versions, OldestMs),
     case continue_merged(merge(Winner, Mergeable, Key, Spec), Others, Winner, Versions, Key, Spec) of
         unmerged -> continue_with({copy, Content}, Mergeable ++ Others, Winner, Versions, Key, Spec);
         Result -> Result
+    end.
+
+%% With `merge', a state has all updates of an equal one. Without it, both sides may have added 1.
+drop_equal_losers([#{content := Content} = Winner | Losers] = Rivals, Spec) ->
+    case has_merge(Spec) of
+        true -> [Winner | [Loser || #{content := Other} = Loser <- Losers, Other =/= Content]];
+        false -> Rivals
     end.
 
 continue_merged({ok, Merged}, Lost, Winner, Versions, Key, Spec) ->

@@ -5,7 +5,8 @@
 %%%
 %%% A map cannot compare and write in one step. So each writer has an entry with its own fence, and a
 %%% write that it has not read stays beside its own. The first write adds a receipt and a version, and
-%%% later ones overwrite that version. docs/reference/wire.md has the stored form.
+%%% later ones overwrite that version, unless it is a copy.
+%%% docs/reference/wire.md has the stored form.
 -module(barrel_p2p_entity_map_entries).
 
 %% API
@@ -32,22 +33,31 @@
 
 %% @doc Returns the versions of a key. `incomplete': this replica has lost the last state of the key, and
 %% has no deletion of it.
+%%
+%% The highest version has no stamp. That spares most saves a request, and no receipt names that version.
 -spec read(spec(), key()) -> {ok | incomplete, versions()}.
-read(#{store := {map, Map}} = Spec, Key) ->
+read(Spec, Key) ->
+    read(Spec, Key, below_highest).
+
+read(#{store := {map, Map}} = Spec, Key, Stamps) ->
     {Status, Rows} = barrel_p2p_entity_map_index:lookup(Spec, Key),
-    Versions = [read_version(Map, Key, Row) || Row <- Rows],
+    Stamped = select_stamped(Stamps, Rows),
+    Versions = [read_version(Map, Key, Row, Stamped) || Row <- Rows],
     case lists:member(removed, Versions) of
         %% its successor may have arrived after the lookup too
-        true -> read(Spec, Key);
+        true -> read(Spec, Key, Stamps);
         false -> {Status, barrel_p2p_entity_map_lineage:classify(Versions)}
     end.
 
-%% @doc Returns the versions of a key, unless the latest one may be missing.
+select_stamped(below_highest, [_ | _] = Rows) -> select_stamped(all, Rows -- [lists:max(Rows)]);
+select_stamped(_Stamps, Rows) -> [Fence || {Fence, state} <- Rows, Fence > 0].
+
+%% @doc Returns the versions of a key with all their stamps, unless the latest one may be missing.
 -spec read_checked(spec(), key()) -> {ok, versions()} | {error, incomplete | damaged}.
 read_checked(Spec, Key) ->
     case barrel_p2p_entity_map_damage:is_damaged(Spec, Key) of
         true -> {error, damaged};
-        false -> check_read(read(Spec, Key), Spec)
+        false -> check_read(read(Spec, Key, all), Spec)
     end.
 
 check_read({ok, #{live := [_ | _]} = Versions}, _Spec) ->
@@ -59,13 +69,27 @@ check_read({Status, Versions}, Spec) ->
         {false, ok} -> {ok, Versions}
     end.
 
-read_version(Map, Key, {Fence, Kind}) ->
-    case barrel_p2p_map:get(Map, map_key(Key, Fence, Kind)) of
-        {ok, Value} ->
-            Version = #{fence => Fence, content => {Kind, Value}},
-            Version#{receipt => decode_receipt(barrel_p2p_map:get(Map, receipt_key(Key, Fence)), Version)};
+read_version(Map, Key, {Fence, Kind}, Stamped) ->
+    case get_entry(Map, map_key(Key, Fence, Kind), lists:member(Fence, Stamped)) of
+        {ok, Value, Stamp} ->
+            Version = #{fence => Fence, stamp => Stamp, content => {Kind, Value}, receipt => none},
+            Stored = barrel_p2p_map:get(Map, receipt_key(Key, Fence)),
+            Version#{receipt := barrel_p2p_entity_map_receipt:decode(Stored, Version)};
         _ ->
             removed
+    end.
+
+get_entry(Map, MapKey, NeedsStamp) ->
+    case barrel_p2p_map:get(Map, MapKey) of
+        {ok, Value} when NeedsStamp -> get_stamped(Map, MapKey, Value);
+        {ok, Value} -> {ok, Value, none};
+        _NotFound -> removed
+    end.
+
+get_stamped(Map, MapKey, Shown) ->
+    case barrel_p2p_map_versions:get_stamped(Map, MapKey) of
+        {ok, _Value, _Stamp} = Stamped -> Stamped;
+        error -> {ok, Shown, none}
     end.
 
 %%%===================================================================
@@ -82,7 +106,8 @@ write(Spec, Key, Change, Versions) ->
 
 write(Spec, Key, Change, #{live := Live, outdated := Outdated} = Versions, Tenure) ->
     #{kind := Kind, content := Given, read := Read} = Change,
-    {Content, Receipt, Unread} = barrel_p2p_entity_map_lineage:plan_write(Given, Kind, Read, Versions),
+    Known = Read ++ list_attempts(Spec, Key, Change, Live),
+    Unread = barrel_p2p_entity_map_lineage:list_unread(Known, Versions),
     {Own, Since} = barrel_p2p_entity_map_standing:current(Spec),
     Standing = limit_standing(Own, Change, Unread, Spec),
     %% a stored fence can be above that of the tenure: after a netsplit, or with a clock that was ahead
@@ -91,11 +116,33 @@ write(Spec, Key, Change, #{live := Live, outdated := Outdated} = Versions, Tenur
     Result =
         case is_next_state(Change, Outdated) andalso is_own_top(Read, Floor, Standing, Spec, Key) of
             true ->
-                overwrite(Spec, Key, hd(Read), Content, Outdated);
+                overwrite(Spec, Key, hd(Read), Given, Outdated);
             false ->
-                add(Spec, Key, #{fence => choose_fence(Floor, Standing), content => Content, receipt => Receipt})
+                Replaced = [add_stamp(Spec, Key, Version) || Version <- Known],
+                {Content, Receipt} = barrel_p2p_entity_map_lineage:plan_write(Given, Kind, Replaced, Versions),
+                Fence = choose_fence(Floor, Standing),
+                add(Spec, Key, #{fence => Fence, stamp => none, content => Content, receipt => Receipt})
         end,
     correct_standing(Result, Standing, Spec, Key, Change).
+
+%% A save that has failed may have left its version. The repeated save is the same update.
+list_attempts(Spec, Key, #{content := Content, read := Read}, Live) ->
+    [
+        Version
+     || #{fence := Fence, content := Same} = Version <- Live,
+        Same =:= Content,
+        not barrel_p2p_entity_map_lineage:is_among(Version, Read),
+        barrel_p2p_entity_map_index:is_own(Spec, Key, Fence)
+    ].
+
+%% A write does not return its stamp. No other node overwrites that version.
+add_stamp(#{store := {map, Map}}, Key, #{stamp := none, content := {state, Saved}} = Version) ->
+    case barrel_p2p_map_versions:get_stamped(Map, map_key(Key, Version)) of
+        {ok, Saved, Stamp} -> Version#{stamp := Stamp};
+        _ReplacedOrRemoved -> Version
+    end;
+add_stamp(_Spec, _Key, Version) ->
+    Version.
 
 choose_fence(Floor, Standing) ->
     Random = erlang:phash2({node(), make_ref()}),
@@ -114,7 +161,9 @@ limit_standing(Standing, #{read := Read} = Change, Unread, #{store := {map, Map}
         false -> barrel_p2p_entity_map_standing:lower(Standing, minority)
     end.
 
-%% The receipt of the old state must also serve for the new one.
+%% The receipt of the old state must also serve for the new one. That of a copy would let the update yield.
+is_next_state(#{read := [#{receipt := #{origin := Origin}}]}, _Outdated) when Origin =/= none ->
+    false;
 is_next_state(#{kind := update, content := {state, _}, read := [#{content := {state, _}} = Old]}, Outdated) ->
     barrel_p2p_entity_map_lineage:names_all(Old, Outdated);
 is_next_state(_Change, _Outdated) ->
@@ -126,16 +175,13 @@ is_own_top([#{fence := Fence}], Floor, Standing, Spec, Key) ->
 
 %% A receipt that still matters is written again. A replica that has missed the first one then gets it
 %% with the state.
-overwrite(#{store := {map, Map}}, Key, #{fence := Fence, receipt := Receipt} = Old, Content, Outdated) ->
+overwrite(#{store := {map, Map}}, Key, #{fence := Fence} = Old, Content, Outdated) ->
     ReceiptKey = receipt_key(Key, Fence),
     case Outdated =/= [] andalso barrel_p2p_map:get(Map, ReceiptKey) of
         {ok, Stored} -> ok = barrel_p2p_map_versions:send_put(Map, ReceiptKey, Stored);
         _ -> ok
     end,
-    put_version(Map, Key, Old#{content := Content, receipt := without_origin(Receipt)}).
-
-without_origin(none) -> none;
-without_origin(Receipt) -> Receipt#{origin := none}.
+    put_version(Map, Key, Old#{stamp := none, content := Content}).
 
 add(#{store := {map, Map}} = Spec, Key, #{fence := Fence, receipt := #{replaces := []}} = Version) ->
     ok = barrel_p2p_entity_map_index:set_own(Spec, Key, Fence),
@@ -196,19 +242,19 @@ correct_standing({error, _} = Error, _Written, _Spec, _Key, _Change) ->
 write_initial(#{store := {map, Map}} = Spec, Key, Saved, Earlier) ->
     Fence = choose_initial_fence(Earlier, barrel_p2p_entity_map_standing:current(Spec)),
     ok = barrel_p2p_entity_map_index:set_own(Spec, Key, Fence),
-    put_version(Map, Key, #{fence => Fence, content => {state, Saved}, receipt => none}).
+    put_version(Map, Key, #{fence => Fence, stamp => none, content => {state, Saved}, receipt => none}).
 
 %% A node that was always alone also hides no such state of a cluster, or of an older node.
 choose_initial_fence(#{fence := Fence}, _Standing) -> Fence;
-choose_initial_fence(undefined, {alone, _Since}) -> -os:system_time(second);
+choose_initial_fence(undefined, {alone, _Since}) -> -barrel_p2p_clock:now(second);
 choose_initial_fence(undefined, _Standing) -> 0.
 
 %% @doc Removes versions in this order, each with its receipt. A later state under one of their fences
 %% survives. No wait separates the two, because the sweeper does not find a receipt without a version.
 -spec remove(spec(), [{key(), version()}]) -> ok | {error, term()}.
 remove(#{store := {map, Map}}, Versions) ->
-    ListEntries = fun({Key, #{content := {_Kind, Value}} = Version}) ->
-        [{map_key(Key, Version), Value} | find_receipt(Map, Key, Version)]
+    ListEntries = fun({Key, #{stamp := Stamp, content := {_Kind, Value}} = Version}) ->
+        [{map_key(Key, Version), Value, Stamp} | find_receipt(Map, Key, Version)]
     end,
     Entries = lists:flatmap(ListEntries, Versions),
     barrel_p2p_map_versions:remove_exact(Map, Entries, write_options(Map)).
@@ -223,7 +269,7 @@ remove_receipts(#{store := {map, Map}}, Versions) ->
 find_receipt(Map, Key, #{fence := Fence}) ->
     ReceiptKey = receipt_key(Key, Fence),
     case barrel_p2p_map:get(Map, ReceiptKey) of
-        {ok, Value} -> [{ReceiptKey, Value}];
+        {ok, Value} -> [{ReceiptKey, Value, none}];
         _NotFound -> []
     end.
 
@@ -248,30 +294,5 @@ map_key(Key, Fence, deleted) -> {<<"deleted">>, Key, Fence}.
 receipt_key(Key, Fence) ->
     {<<"read">>, Key, Fence}.
 
-encode_receipt(#{receipt := #{replaces := Replaces, life := Life, origin := Origin}} = Version) ->
-    {os:system_time(millisecond), Replaces ++ encode_life(Life) ++ encode_origin(Origin, Version)}.
-
-encode_life(0) -> [];
-encode_life(WallMs) -> [{<<"life">>, WallMs}].
-
-%% A copy ends with the first update, which overwrites only the version.
-encode_origin(none, _Version) -> [];
-encode_origin(Origin, Version) -> [{<<"origin">>, Origin, barrel_p2p_entity_map_lineage:digest(Version)}].
-
-decode_receipt({ok, {_WallMs, Items}}, Version) when length(Items) >= 0 ->
-    Empty = #{replaces => [], life => 0, origin => none},
-    lists:foldl(fun(Item, Receipt) -> decode_item(Item, Version, Receipt) end, Empty, Items);
-decode_receipt(_NotFound, _Version) ->
-    none.
-
-decode_item({Fence, _Hash} = Digest, _Version, #{replaces := Replaces} = Receipt) when is_integer(Fence) ->
-    Receipt#{replaces := [Digest | Replaces]};
-decode_item({<<"life">>, WallMs}, _Version, Receipt) when is_integer(WallMs) ->
-    Receipt#{life := WallMs};
-decode_item({<<"origin">>, {Fence, _} = Origin, Copy}, Version, Receipt) when is_integer(Fence) ->
-    case barrel_p2p_entity_map_lineage:digest(Version) of
-        Copy -> Receipt#{origin := Origin};
-        _Updated -> Receipt
-    end;
-decode_item(_Unknown, _Version, Receipt) ->
-    Receipt.
+encode_receipt(Version) ->
+    barrel_p2p_entity_map_receipt:encode(Version, barrel_p2p_clock:now(millisecond)).

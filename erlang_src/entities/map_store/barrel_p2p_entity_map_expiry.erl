@@ -4,15 +4,30 @@
 %%% @doc Limits the entries of a map that are no states: losses, markers, and the receipts that the
 %%% sweeper has left. Every node of the entities removes them. The functions run in the caller.
 %%%
-%%% A marker has no limit of age, because a node that was away for any time may have the deleted state.
+%%% The latest 50,000 entries of each kind stay: markers at any age, and the others for a week. The
+%%% markers and receipts before them are <em>extra</em>. They stay while a member may lack them, because it may
+%%% return with a rival. That ends after a week, or when the states need their room.
 -module(barrel_p2p_entity_map_expiry).
 
 %% In the process of the index, which owns the table
 -export([new_table/0, note_put/3, note_removal/2, has_receipt/3]).
 %% API
--export([list/3, count/1, oldest_ms/0, has_deletions_since/2, remove_expired/1]).
+-export([list/3, count/1, oldest_ms/0, has_deletions_since/2, remove_expired/2, make_room/2]).
+
+-export_type([extra/0]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
+%% What remains after a pass. `overdue': the next pass would remove more.
+-type extra() :: none | needed | overdue.
+
+-record(row, {
+    map_key :: barrel_p2p_map:key(),
+    written_ms :: integer(),
+    %% A marker from another side of a netsplit arrives long after its write. A member that has left
+    %% in between lacks it.
+    arrived_ms :: integer(),
+    bytes :: pos_integer()
+}).
 
 -define(WEEK_MS, (7 * 86400000)).
 %% For each kind. They leave most of a map to the states.
@@ -20,18 +35,36 @@
 -define(MAX_BYTES, (32 bsl 20)).
 %% The removals that share one wait for the disk.
 -define(BATCH, 100).
+%% The sweeper has other work between two passes.
+-define(MAX_PASS, 50000).
+%% The percentages of a map's limits above which extra entries go. The rest takes the writes until the next
+%% sweep, which can have many more bytes than entries.
+-define(CROWDED_ENTRIES, 90).
+-define(CROWDED_BYTES, 75).
+%% Making room reads all extra entries, so it frees this percentage more.
+-define(SLACK, 5).
 
-%% @doc Returns the item `expiring' of the shared table, which has `{MapKey, WallMs, Bytes}'.
+%% The fields of a row in select/4.
+-define(WRITTEN, '$1').
+-define(ARRIVED, '$2').
+-define(BYTES, '$3').
+
+%% @doc Returns the item `expiring' of the shared table.
 -spec new_table() -> ets:table().
 new_table() ->
-    ets:new(?MODULE, []).
+    ets:new(?MODULE, [{keypos, #row.map_key}]).
 
 %% @doc Reports a write of any entry.
 -spec note_put(barrel_p2p_map:key(), barrel_p2p_map:value(), ets:table()) -> ok.
 note_put(MapKey, Value, Table) ->
     case find_time(MapKey, Value) of
         WallMs when is_integer(WallMs), WallMs > 0, WallMs < 1 bsl 47 ->
-            true = ets:insert(Table, {MapKey, WallMs, erlang:external_size({MapKey, Value})}),
+            true = ets:insert(Table, #row{
+                map_key = MapKey,
+                written_ms = WallMs,
+                arrived_ms = barrel_p2p_clock:now(millisecond),
+                bytes = erlang:external_size({MapKey, Value})
+            }),
             ok;
         _ ->
             ok
@@ -57,7 +90,7 @@ has_receipt(Key, Fence, Table) ->
 %% @doc Returns the keys of the map that have this tag, and were written since that time.
 -spec list(Tag :: binary(), SinceMs :: integer(), spec()) -> [barrel_p2p_map:key()].
 list(Tag, SinceMs, Spec) ->
-    [MapKey || {MapKey, WallMs, _} <- select(Tag, Spec), WallMs >= SinceMs].
+    [MapKey || #row{map_key = MapKey} <- select(Tag, [{'>=', ?WRITTEN, SinceMs}], '$_', Spec)].
 
 %% @doc Returns the number of entries that will expire.
 -spec count(spec()) -> non_neg_integer().
@@ -67,52 +100,149 @@ count(Spec) ->
 %% @doc Returns the time before which losses and receipts expire.
 -spec oldest_ms() -> integer().
 oldest_ms() ->
-    os:system_time(millisecond) - ?WEEK_MS.
+    barrel_p2p_clock:now(millisecond) - ?WEEK_MS.
 
 %% @doc Whether no marker that was written since that time can have expired. The map must be synced.
 -spec has_deletions_since(WallMs :: integer(), spec()) -> boolean().
 has_deletions_since(WallMs, Spec) ->
-    Markers = select(<<"deleted">>, Spec),
+    Markers = list_sizes(<<"deleted">>, Spec),
     IsFarFromLimits = skip_within(?MAX_ENTRIES div 2, ?MAX_BYTES div 2, Markers) =:= [],
-    HasOlder = lists:any(fun({_, Written, _}) -> Written =< WallMs end, Markers),
+    HasOlder = lists:any(fun({Written, _Bytes}) -> Written =< WallMs end, Markers),
     IsFarFromLimits orelse HasOlder.
 
-%% @doc Removes the entries that are too old, and the oldest ones beyond the limits.
--spec remove_expired(barrel_p2p_entity_spec:spec()) -> ok.
-remove_expired(Spec) ->
-    Tags = [<<"lost">>, <<"deleted">>, <<"read">>, <<"apart">>],
-    lists:foreach(fun(Tag) -> remove_expired(Tag, Spec) end, Tags).
+%% @doc Removes the entries that are too old, and those beyond the limits that no member needs. A member
+%% may lack what has arrived here since `NeededMs'.
+-spec remove_expired(NeededMs :: integer(), barrel_p2p_entity_spec:spec()) -> extra().
+remove_expired(NeededMs, Spec) ->
+    ok = expire(<<"lost">>, Spec),
+    ok = expire(<<"apart">>, Spec),
+    Receipts = expire_receipts(NeededMs, Spec),
+    case expire_markers(NeededMs, Spec) of
+        none -> Receipts;
+        Markers -> Markers
+    end.
 
-remove_expired(Tag, #{store := {map, Map}} = Spec) ->
-    Oldest = oldest_ms(Tag),
-    NewestFirst = lists:reverse(lists:keysort(2, select(Tag, Spec))),
-    {Recent, Old} = lists:splitwith(fun({_, WallMs, _}) -> WallMs >= Oldest end, NewestFirst),
-    Surplus = skip_within(?MAX_ENTRIES, ?MAX_BYTES, Recent),
+expire(Tag, Spec) ->
+    Oldest = oldest_ms(),
+    Surplus = [Row || Row <- list_extra(Tag, Spec), Row#row.written_ms >= Oldest],
     ok = report_surplus(Tag, length(Surplus), Spec),
-    Expired = [MapKey || {MapKey, _, _} <- Surplus ++ Old, not is_needed(MapKey, Spec)],
-    lists:foreach(fun({Number, MapKey}) -> remove(Number, Map, MapKey) end, lists:enumerate(Expired)).
+    _ = remove_rows(Surplus ++ list_old(Tag, Oldest, Spec), Spec),
+    ok.
 
-oldest_ms(<<"deleted">>) -> 0;
-oldest_ms(_Tag) -> oldest_ms().
-
-select(Tag, Spec) ->
+%% The receipt of a state shows whether that is a copy. Those of markers would double what the
+%% deletions leave.
+expire_receipts(NeededMs, Spec) ->
+    Oldest = oldest_ms(),
     Table = barrel_p2p_entity_spec:fetch(expiring, Spec),
-    barrel_p2p_ets:select(Table, [{{{Tag, '_', '_'}, '_', '_'}, [], ['$_']}]).
+    IsWanted = fun(#row{map_key = {_Tag, Key, Fence}, arrived_ms = ArrivedMs}) ->
+        ArrivedMs >= NeededMs andalso not ets:member(Table, {<<"deleted">>, Key, Fence})
+    end,
+    Extra = [Row || Row <- list_extra(<<"read">>, Spec), Row#row.written_ms >= Oldest],
+    {Wanted, Unwanted} = lists:partition(IsWanted, Extra),
+    _ = remove_rows(Unwanted ++ list_old(<<"read">>, Oldest, Spec), Spec),
+    case Wanted of
+        [] -> none;
+        _ -> needed
+    end.
 
-skip_within(Entries, Room, [{_, _, Bytes} | Rows]) when Entries > 0, Bytes =< Room ->
-    skip_within(Entries - 1, Room - Bytes, Rows);
-skip_within(_Entries, _Room, Rows) ->
-    Rows.
+expire_markers(NeededMs, Spec) ->
+    {Count, _NewestMs} = Extra = measure_extra(<<"deleted">>, Spec),
+    IsUnwanted = {'orelse', {'<', ?ARRIVED, NeededMs}, {'<', ?WRITTEN, oldest_ms()}},
+    Unwanted = select_extra(<<"deleted">>, Extra, [IsUnwanted], Spec),
+    case remove_rows(lists:sublist(Unwanted, ?MAX_PASS), Spec) of
+        Count -> none;
+        Removed when Removed > 0, length(Unwanted) > ?MAX_PASS -> overdue;
+        _ -> needed
+    end.
+
+%% @doc Removes extra entries if the map is nearly full: the receipts, and then the oldest markers.
+-spec make_room(barrel_p2p_map_stats:stats(), barrel_p2p_entity_spec:spec()) -> none | needed.
+make_room(Stats, Spec) ->
+    case measure_excess(Stats) of
+        none ->
+            needed;
+        {Entries, Bytes} ->
+            Extra = list_extra(<<"read">>, Spec) ++ list_extra(<<"deleted">>, Spec),
+            {Dropped, Kept} = split_excess(Entries, Bytes, Extra, []),
+            case {remove_rows(Dropped, Spec), Kept} of
+                {Removed, [_ | _]} when Removed > 0 -> needed;
+                _ -> none
+            end
+    end.
+
+measure_excess(Stats) ->
+    #{values := Values, max_values := MaxValues, value_bytes := Bytes, max_value_bytes := MaxBytes} = Stats,
+    ExcessValues = Values - MaxValues * ?CROWDED_ENTRIES div 100,
+    ExcessBytes = Bytes - MaxBytes * ?CROWDED_BYTES div 100,
+    case ExcessValues > 0 orelse ExcessBytes > 0 of
+        true -> {ExcessValues + MaxValues * ?SLACK div 100, ExcessBytes + MaxBytes * ?SLACK div 100};
+        false -> none
+    end.
+
+split_excess(Entries, Bytes, [Row | Rows], Taken) when Entries > 0; Bytes > 0 ->
+    split_excess(Entries - 1, Bytes - Row#row.bytes, Rows, [Row | Taken]);
+split_excess(_Entries, _Bytes, Rows, Taken) ->
+    {lists:reverse(Taken), Rows}.
+
+%%%===================================================================
+%%% Selecting rows
+%%%===================================================================
+
+list_old(Tag, OldestMs, Spec) ->
+    select(Tag, [{'<', ?WRITTEN, OldestMs}], '$_', Spec).
+
+%% Returns the rows beyond the limits of their kind, the oldest first.
+list_extra(Tag, Spec) ->
+    select_extra(Tag, measure_extra(Tag, Spec), [], Spec).
+
+%% Returns their number and the time of the newest. It copies no keys, of which there may be a million.
+measure_extra(Tag, Spec) ->
+    NewestFirst = lists:reverse(lists:sort(list_sizes(Tag, Spec))),
+    case skip_within(?MAX_ENTRIES, ?MAX_BYTES, NewestFirst) of
+        [] -> {0, 0};
+        [{NewestMs, _Bytes} | _] = Extra -> {length(Extra), NewestMs}
+    end.
+
+select_extra(Tag, {Count, NewestMs}, Guards, Spec) ->
+    Rows = select(Tag, [{'=<', ?WRITTEN, NewestMs} | Guards], '$_', Spec),
+    lists:sublist(lists:keysort(#row.written_ms, Rows), Count).
+
+list_sizes(Tag, Spec) ->
+    select(Tag, [], {{?WRITTEN, ?BYTES}}, Spec).
+
+select(Tag, Guards, Result, Spec) ->
+    Pattern = {row, {Tag, '_', '_'}, ?WRITTEN, ?ARRIVED, ?BYTES},
+    barrel_p2p_ets:select(barrel_p2p_entity_spec:fetch(expiring, Spec), [{Pattern, Guards, [Result]}]).
+
+skip_within(Entries, Room, [{_WallMs, Bytes} | Sizes]) when Entries > 0, Bytes =< Room ->
+    skip_within(Entries - 1, Room - Bytes, Sizes);
+skip_within(_Entries, _Room, Sizes) ->
+    Sizes.
+
+%%%===================================================================
+%%% Removing rows
+%%%===================================================================
+
+%% Returns the number of removals.
+remove_rows(Rows, #{store := {map, Map}} = Spec) ->
+    Unused = [Row || Row <- Rows, not is_in_use(Row#row.map_key, Spec)],
+    ok = note_dropped(Map, [WallMs || #row{map_key = {<<"deleted">>, _, _}, written_ms = WallMs} <- Unused]),
+    Remove = fun({Number, #row{map_key = MapKey}}) -> remove(Number, Map, MapKey) end,
+    lists:foreach(Remove, lists:enumerate(Unused)),
+    length(Unused).
+
+note_dropped(_Map, []) -> ok;
+note_dropped(Map, MarkerTimes) -> barrel_p2p_map_absence:note_dropped(Map, lists:max(MarkerTimes)).
 
 %% A marker stays while it hides a version or is in a conflict, and a receipt while an older version stays.
-is_needed({<<"deleted">>, Key, Fence}, Spec) ->
+is_in_use({<<"deleted">>, Key, Fence}, Spec) ->
     {_Status, #{live := Live, outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Spec, Key),
     length(Live) > 1 orelse has_lower(Fence, Live ++ Outdated);
-is_needed({<<"read">>, Key, Fence}, Spec) ->
+is_in_use({<<"read">>, Key, Fence}, Spec) ->
     {_Status, #{live := Live, outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Spec, Key),
     HasVersion = lists:any(fun(#{fence := Own}) -> Own =:= Fence end, Live ++ Outdated),
     HasVersion andalso (length(Live) > 1 orelse has_lower(Fence, Outdated));
-is_needed(_MapKey, _Spec) ->
+is_in_use(_MapKey, _Spec) ->
     false.
 
 has_lower(Fence, Versions) ->

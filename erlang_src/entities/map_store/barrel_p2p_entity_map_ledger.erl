@@ -99,7 +99,7 @@ note_meeting(Spec) ->
 %% @doc Records that this node is in a quorum, and has no incomplete key.
 -spec note_complete(spec()) -> ok.
 note_complete(Spec) ->
-    Now = os:system_time(millisecond),
+    Now = barrel_p2p_clock:now(millisecond),
     ok = barrel_p2p_entity_spec:publish(complete_at, Now, Spec),
     send({complete_at, Now}, Spec).
 
@@ -170,7 +170,7 @@ read_contents(File, Map) ->
         several => #{},
         suspects => unknown,
         has_met_nodes => true,
-        complete_at => os:system_time(millisecond)
+        complete_at => barrel_p2p_clock:now(millisecond)
     },
     case begins_anew(Map) of
         true -> Empty#{suspects := [], has_met_nodes := false};

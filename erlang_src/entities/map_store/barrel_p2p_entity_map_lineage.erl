@@ -17,8 +17,12 @@
 %%% <li>A write only adds. Its receipt names what its writer has read, and nothing else.</li>
 %%% <li>A quorum removes outdated versions, but only for a successor that a quorum has written. So a
 %%% majority that has had such a version always keeps one.</li>
-%%% <li>Any other node removes only versions that no quorum has written, and never the oldest.</li>
+%%% <li>Any other node removes only versions that no quorum has written. It keeps the oldest, unless
+%%% the key is deleted.</li>
 %%% </ol>
+%%%
+%%% A writer overwrites the state under its fence, and may return to an earlier one. So a version is
+%%% identified by its fence and the <em>stamp</em> of its write in the map, and never by its state.
 %%%
 %%% A <em>life</em> of a key begins with a deletion, and is named by the time in its marker. Versions of
 %%% two lives are never merged. A <em>copy</em> adds no update to its <em>origin</em>. It has the rank of that
@@ -26,20 +30,23 @@
 -module(barrel_p2p_entity_map_lineage).
 
 %% Reading
--export([classify/1, digest/1, ranking_fence/1, names_all/2]).
+-export([classify/1, identify/1, ranking_fence/1, names_all/2]).
 %% Writing
--export([plan_write/4, drop_overtaken_copies/2, sort_out_losers/3, plan_sweep/3]).
+-export([list_unread/2, is_among/2, plan_write/4, drop_overtaken_copies/2, sort_out_losers/3, plan_sweep/3]).
 
--export_type([version/0, versions/0, content/0, receipt/0, digest/0, kind/0, sweep/0]).
+-export_type([version/0, versions/0, content/0, receipt/0, id/0, kind/0, sweep/0]).
 
 -type fence() :: barrel_p2p_entity_map_rank:fence().
 -type content() :: {state, Saved :: term()} | {deleted, WallMs :: integer()}.
-%% A writer overwrites the state under its fence, so the fence alone does not identify what was read.
--type digest() :: {fence(), Hash :: non_neg_integer()}.
+%% A marker has none, because it is never overwritten.
+-type stamp() :: barrel_p2p_map_versions:stamp() | none.
+%% The receipts of earlier releases have no stamps, and those releases compare only the hash.
+-type id() :: {fence(), Hash :: non_neg_integer(), stamp()}.
 %% 0 before the first deletion.
 -type life() :: WallMs :: integer().
--type receipt() :: #{replaces := [digest()], life := life(), origin := digest() | none}.
--type version() :: #{fence := fence(), content := content(), receipt := receipt() | none}.
+-type receipt() :: #{replaces := [id()], life := life(), origin := id() | none}.
+-type version() ::
+    #{fence := fence(), stamp := stamp(), content := content(), receipt := receipt() | none}.
 %% Each list has the highest fence first. Several `live' versions are a conflict. The `initial' ones
 %% were made by `init' alone.
 -type versions() :: #{live := [version()], outdated := [version()], initial := [version()]}.
@@ -77,24 +84,32 @@ is_outdated(#{content := {deleted, WallMs}} = Marker, LiveAbove, _All) ->
     lists:any(Follows, LiveAbove);
 is_outdated(State, LiveAbove, All) ->
     lists:any(fun(Other) -> names_any(Other, [State]) end, All) orelse
-        lists:any(fun(Other) -> stands_for(Other, State) end, LiveAbove).
+        lists:any(fun(Other) -> is_same_copy(Other, State) end, LiveAbove).
 
-%% Equal states are no conflict. A copy may yield, so it stands only for other copies of its origin.
-stands_for(#{content := Same} = Higher, #{content := Same} = Lower) ->
-    origin(Higher) =:= none orelse origin(Higher) =:= origin(Lower);
-stands_for(_Higher, _Lower) ->
-    false.
+%% Two equal updates are a conflict, because only one of them continues.
+is_same_copy(#{content := Same} = A, #{content := Same} = B) -> is_same_id(origin(A), origin(B));
+is_same_copy(_A, _B) -> false.
 
 %% @doc Returns the name of a version in a receipt.
--spec digest(#{fence := fence(), content := content(), _ => _}) -> digest().
-digest(#{fence := Fence, content := {_Kind, Value}}) ->
-    {Fence, erlang:phash2(Value, 1 bsl 32)}.
+-spec identify(version()) -> id().
+identify(#{fence := Fence, stamp := Stamp, content := {_Kind, Value}}) ->
+    {Fence, erlang:phash2(Value, 1 bsl 32), Stamp}.
+
+%% Whether a writer that has read the first version has also read the second. A state continues all
+%% earlier ones under its fence.
+includes({Fence, _, Read}, {Fence, _, Stamp}) when is_integer(Read), is_integer(Stamp) -> Stamp =< Read;
+includes({Fence, Hash, _}, {Fence, Hash, _}) -> true;
+includes(_Read, _Other) -> false.
+
+is_same_id(A, B) ->
+    includes(A, B) andalso includes(B, A).
 
 names_any(#{receipt := none}, _Others) ->
     false;
 names_any(#{receipt := #{replaces := Replaces}}, Others) ->
     IsNamed = fun(#{fence := Fence} = Other) ->
-        lists:keymember(Fence, 1, Replaces) andalso lists:member(digest(Other), Replaces)
+        Ids = [Id || {Named, _, _} = Id <- Replaces, Named =:= Fence],
+        lists:any(fun(Id) -> includes(Id, identify(Other)) end, Ids)
     end,
     lists:any(IsNamed, Others).
 
@@ -105,7 +120,7 @@ names_all(Version, Others) ->
 
 %% @doc Returns the fence by which a version ranks in a conflict.
 -spec ranking_fence(version()) -> fence().
-ranking_fence(#{receipt := #{origin := {Fence, _Hash}}}) -> Fence;
+ranking_fence(#{receipt := #{origin := {Fence, _Hash, _Stamp}}}) -> Fence;
 ranking_fence(#{fence := Fence}) -> Fence.
 
 life(#{content := {deleted, WallMs}}) -> WallMs;
@@ -125,18 +140,27 @@ has_quorum(#{fence := Fence}) ->
 %%% Writing
 %%%===================================================================
 
-%% @doc Returns the content and the receipt of a write, and the live versions that its writer has not read.
-%% The first version of `Read' is the one that the write continues.
--spec plan_write(content(), kind(), Read :: [version()], versions()) -> {content(), receipt(), Unread :: [version()]}.
-plan_write(Content, Kind, Read, #{live := Live, outdated := Outdated}) ->
-    Unread = [Version || Version <- Live, not is_among(Version, Read)],
-    IsAncestor = fun(Old) -> Unread =:= [] orelse lists:any(fun(Known) -> names_any(Known, [Old]) end, Read) end,
-    Replaces = lists:usort(lists:map(fun digest/1, Read ++ lists:filter(IsAncestor, Outdated))),
-    Receipt = #{replaces => Replaces, life => choose_life(Read), origin => choose_origin(Kind, Read)},
-    {begin_life(Content, Read), Receipt, Unread}.
+%% @doc Returns the live versions that a writer has not read.
+-spec list_unread(Read :: [version()], versions()) -> [version()].
+list_unread(Read, #{live := Live}) ->
+    [Version || Version <- Live, not is_among(Version, Read)].
 
+%% @doc Whether one of the versions has this fence and content. It may be of an earlier write.
+-spec is_among(version(), [version()]) -> boolean().
 is_among(#{fence := Fence, content := Content}, Versions) ->
     lists:any(fun(#{fence := Other, content := Same}) -> {Other, Same} =:= {Fence, Content} end, Versions).
+
+%% @doc Returns the content and the receipt of a new version. The first version of `Read' is the one that
+%% the write continues.
+-spec plan_write(content(), kind(), Read :: [version()], versions()) -> {content(), receipt()}.
+plan_write(Content, Kind, Read, #{outdated := Outdated} = Versions) ->
+    Unread = list_unread(Read, Versions),
+    IsAncestor = fun(Old) -> Unread =:= [] orelse lists:any(fun(Known) -> names_any(Known, [Old]) end, Read) end,
+    Replaced = lists:map(fun identify/1, Read ++ lists:filter(IsAncestor, Outdated)),
+    Origin = choose_origin(Kind, Read),
+    Replaces = lists:usort(lists:delete(none, [Origin | Replaced])),
+    Receipt = #{replaces => Replaces, life => choose_life(Read), origin => Origin},
+    {begin_life(Content, Read), Receipt}.
 
 choose_life([]) -> 0;
 choose_life([Base | _]) -> life(Base).
@@ -145,7 +169,7 @@ choose_origin(update, _Read) ->
     none;
 choose_origin(copy, [Base | _]) ->
     case origin(Base) of
-        none -> digest(Base);
+        none -> identify(Base);
         Origin -> Origin
     end.
 
@@ -155,8 +179,8 @@ begin_life(Content, _Read) -> Content.
 
 %% @doc Returns the versions of a conflict without the copies whose origin another one continues.
 %%
-%% Another state under the fence of the origin may also be an earlier one. Only a quorum that has just
-%% synced takes it for a later one.
+%% If the origin has no stamp, another state under its fence may also be an earlier one. Only a quorum
+%% that has just synced takes it for a later one.
 -spec drop_overtaken_copies([version(), ...], quorum | apart) -> [version(), ...].
 drop_overtaken_copies(Live, Side) ->
     IsOvertaken = fun(Version) ->
@@ -169,15 +193,20 @@ drop_overtaken_copies(Live, Side) ->
 
 continues(_Rival, none, _Side) ->
     false;
-continues(#{fence := Fence}, {Fence, _Hash}, Side) ->
+continues(#{fence := Fence, stamp := Stamp}, {Fence, _Hash, Copied}, _Side) when
+    is_integer(Stamp), is_integer(Copied)
+->
+    Stamp > Copied;
+continues(#{fence := Fence}, {Fence, _Hash, _Copied}, Side) ->
     Side =:= quorum;
 continues(#{receipt := #{replaces := Replaces, origin := Own}}, Origin, _Side) ->
-    Own =/= Origin andalso lists:member(Origin, Replaces);
+    not is_same_id(Own, Origin) andalso lists:any(fun(Id) -> includes(Id, Origin) end, Replaces);
 continues(#{receipt := none}, _Origin, _Side) ->
     false.
 
 %% @doc Returns the losers of a conflict that `merge' may join with the winner, and those that it may not.
-%% A loser that adds nothing to the winner is in neither list. Lives from before `OldestMs' are forgotten.
+%% A deletion beside a deletion, and a copy of the winner's origin, are in neither list. Lives from before
+%% `OldestMs' are forgotten.
 -spec sort_out_losers(WinnerFirst :: [version(), ...], versions(), OldestMs :: integer()) ->
     {Mergeable :: [version()], Others :: [version()]}.
 sort_out_losers([Winner | Losers], #{live := Live, outdated := Outdated}, OldestMs) ->
@@ -189,9 +218,8 @@ sort_out_losers([Winner | Losers], #{live := Live, outdated := Outdated}, Oldest
     end,
     lists:partition(IsMergeable, [Loser || Loser <- Losers, not is_equivalent(Loser, Winner)]).
 
-is_equivalent(#{content := Same}, #{content := Same}) -> true;
 is_equivalent(#{content := {deleted, _}}, #{content := {deleted, _}}) -> true;
-is_equivalent(A, B) -> origin(A) =/= none andalso origin(A) =:= origin(B).
+is_equivalent(A, B) -> is_same_id(origin(A), origin(B)).
 
 %% A state that 0.5.0 has stored lacks its receipt, and the marker that its writer has read. Without both, it
 %% counts as one of any life that began before its fence. Beside a marker, it may or may not descend from that.
@@ -224,12 +252,17 @@ plan_sweep(#{live := []}, _Side, _Members) ->
 plan_sweep(#{live := [_, _ | _]}, _Side, _Members) ->
     rewrite;
 plan_sweep(#{live := [Successor]} = Versions, quorum, Members) ->
-    case has_quorum(Successor) of
+    case is_settled(Successor, Versions) of
         true -> plan_removal(list_replaced(Versions), Versions, Members);
         false -> rewrite
     end;
 plan_sweep(Versions, apart, _Members) ->
     plan_removal(list_middle(Versions), Versions, away).
+
+%% A quorum writes the version of another side again before it removes the older ones. A marker without
+%% any would only be doubled.
+is_settled(#{content := {deleted, _}}, #{outdated := []}) -> true;
+is_settled(Successor, _Versions) -> has_quorum(Successor).
 
 %% Beside a marker, an initial state is that of the next life.
 list_replaced(#{live := [Successor], outdated := Outdated, initial := Initial}) ->
@@ -239,11 +272,13 @@ list_replaced(#{live := [Successor], outdated := Outdated, initial := Initial}) 
         false -> Replaced ++ Initial
     end.
 
-%% A version goes with its receipt, so the successor must name all that stay.
+%% A version goes with its receipt, so the successor must name all that stay. A replica that gets the
+%% removals before the successor serves the oldest one, which a deleted key does not need.
 list_middle(#{live := [Successor], outdated := Outdated}) ->
     IsMiddle = fun(Version) ->
-        Version =/= lists:last(Outdated) andalso not has_quorum(Version) andalso
-            digest(Version) =/= origin(Successor)
+        IsFallback = Version =:= lists:last(Outdated) andalso not is_marker(Successor),
+        IsOrigin = is_same_id(identify(Version), origin(Successor)),
+        not (IsFallback orelse IsOrigin orelse has_quorum(Version))
     end,
     case names_all(Successor, Outdated) of
         true -> lists:filter(IsMiddle, Outdated -- find_birth(Successor, Outdated));
@@ -256,14 +291,14 @@ find_birth(#{content := {deleted, _}}, _Outdated) ->
 find_birth(State, Outdated) ->
     lists:sublist([Marker || Marker <- Outdated, is_marker(Marker), life(Marker) =:= life(State)], 1).
 
-plan_removal(Removed, #{live := [Successor], outdated := Outdated, initial := Initial}, Members) ->
+plan_removal(Removed, #{live := [Successor], outdated := Outdated, initial := Initial} = Versions, Members) ->
     Kept = Outdated -- Removed,
     IsSpent = fun(Version) ->
         Members =:= present andalso not names_any(Version, Kept) andalso find_birth(Version, Kept) =:= []
     end,
     Spent = lists:filter(IsSpent, [Successor | Kept]),
     Receipts = [Version || #{receipt := #{}} = Version <- Spent],
-    IsTidy = Kept =:= [] andalso Initial =:= [] andalso has_quorum(Successor),
+    IsTidy = Kept =:= [] andalso Initial =:= [] andalso is_settled(Successor, Versions),
     case {Removed, Receipts, Successor} of
         {[], [], #{receipt := none}} when IsTidy -> tidy;
         {[], [], _} -> keep;

@@ -16,20 +16,34 @@
     ok | {error, term()}.
 keep(_Spec, _Key, []) ->
     ok;
-keep(Spec, Key, [#{fence := Fence, content := Content} | Others]) ->
-    case keep_once(Spec, Key, Fence, Content) of
+keep(Spec, Key, [Version | Others]) ->
+    case keep_once(Spec, Key, choose_id(Spec, Key, Version), map_get(content, Version)) of
         ok -> keep(Spec, Key, Others);
         {error, _} = Error -> Error
     end.
+
+%% A node of an earlier release may have listed the state under its hash.
+choose_id(_Spec, _Key, #{fence := Fence, stamp := none, content := Content}) ->
+    hashed_id(Fence, Content);
+choose_id(#{store := {map, Map}}, Key, #{fence := Fence, stamp := Stamp, content := Content}) ->
+    Hashed = hashed_id(Fence, Content),
+    Encoded = encode(Content),
+    case barrel_p2p_map:get(Map, {<<"lost">>, Key, Hashed}) of
+        {ok, {_WallMs, Encoded}} -> Hashed;
+        _ -> {Fence, Stamp}
+    end.
+
+hashed_id(Fence, Content) ->
+    {Fence, erlang:phash2(Content)}.
 
 %% @doc Writes a loss for a state that no reachable replica has any more.
 -spec keep_missing(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), barrel_p2p_entity_map_rank:fence()) ->
     ok | {error, term()}.
 keep_missing(Spec, Key, Fence) ->
-    keep_once(Spec, Key, Fence, missing).
+    keep_once(Spec, Key, hashed_id(Fence, missing), missing).
 
-keep_once(#{store := {map, Map}} = Spec, Key, Fence, Content) ->
-    MapKey = {<<"lost">>, Key, {Fence, erlang:phash2(Content)}},
+keep_once(#{store := {map, Map}} = Spec, Key, Id, Content) ->
+    MapKey = {<<"lost">>, Key, Id},
     case barrel_p2p_map:get(Map, MapKey) =:= not_found andalso write(Map, MapKey, encode(Content)) of
         false -> ok;
         ok -> barrel_p2p_entity_losses:report_stored(Spec, Key);
@@ -38,7 +52,7 @@ keep_once(#{store := {map, Map}} = Spec, Key, Fence, Content) ->
 
 %% A loss is a few bytes larger than its version.
 write(Map, MapKey, Encoded) ->
-    Value = {os:system_time(millisecond), Encoded},
+    Value = {barrel_p2p_clock:now(millisecond), Encoded},
     case barrel_p2p_map:put(Map, MapKey, Value, barrel_p2p_entity_map_entries:write_options(Map)) of
         {error, too_large} when is_list(Encoded) -> write(Map, MapKey, <<"too large">>);
         Result -> Result

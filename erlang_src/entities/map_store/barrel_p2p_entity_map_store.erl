@@ -116,7 +116,7 @@ delete_versions(Arg, Key, {#{fence := Fence}, _} = Handle) ->
     end.
 
 write_marker(Arg, Key, Handle) ->
-    Marker = {deleted, os:system_time(millisecond)},
+    Marker = {deleted, barrel_p2p_clock:now(millisecond)},
     case write(Arg, Key, update, Marker, Handle) of
         {ok, _Written} -> ok;
         {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large -> make_room(Arg, Key, Marker, Handle);

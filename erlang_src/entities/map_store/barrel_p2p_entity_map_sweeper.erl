@@ -32,7 +32,9 @@
     pending = #{} :: #{key() => {Attempts :: non_neg_integer(), barrel_p2p_time:deadline()}},
     %% the next expiry is due at this time, or with this many entries
     expire_at :: integer(),
-    expire_above = 0 :: non_neg_integer()
+    expire_above = 0 :: non_neg_integer(),
+    %% what the last expiry has left beyond its limits
+    extra = none :: barrel_p2p_entity_map_expiry:extra()
 }).
 
 -define(SWEEP_MS, 1000).
@@ -229,17 +231,28 @@ take_batch(Size, List) ->
 %%% Expiry
 %%%===================================================================
 
-maybe_expire(#state{spec = Spec, expire_at = At, expire_above = Limit} = State) ->
-    case barrel_p2p_time:time_left(At) =:= 0 orelse barrel_p2p_entity_map_expiry:count(Spec) > Limit of
-        true -> expire(State);
-        false -> State
+maybe_expire(#state{spec = Spec, expire_at = At, expire_above = Limit, extra = Extra} = State) ->
+    IsDue = barrel_p2p_time:time_left(At) =:= 0 orelse barrel_p2p_entity_map_expiry:count(Spec) > Limit,
+    case IsDue orelse Extra =:= overdue of
+        true -> make_room(expire(State));
+        false -> make_room(State)
     end.
 
-expire(#state{spec = Spec} = State) ->
+make_room(#state{spec = #{store := {map, Map}} = Spec, extra = needed} = State) ->
+    case barrel_p2p_map_stats:all() of
+        #{Map := Stats} -> State#state{extra = barrel_p2p_entity_map_expiry:make_room(Stats, Spec)};
+        _NoAnswer -> State
+    end;
+make_room(State) ->
+    State.
+
+expire(#state{spec = #{store := {map, Map}} = Spec} = State) ->
     case {barrel_p2p_entity_map_standing:side(Spec), barrel_p2p_entity_map_index:has_incomplete(Spec)} of
         {quorum, false} -> ok = barrel_p2p_entity_map_ledger:note_complete(Spec);
         _ -> ok
     end,
-    ok = barrel_p2p_entity_map_expiry:remove_expired(Spec),
-    Limit = barrel_p2p_entity_map_expiry:count(Spec) + ?EXPIRY_GROWTH,
-    State#state{expire_at = barrel_p2p_time:deadline(?EXPIRY_MS), expire_above = Limit}.
+    Extra = barrel_p2p_entity_map_expiry:remove_expired(barrel_p2p_map_absence:needed_since(Map), Spec),
+    Count = barrel_p2p_entity_map_expiry:count(Spec),
+    %% an expiry reads all entries, so the step grows with their number
+    Limit = Count + max(?EXPIRY_GROWTH, Count div 32),
+    State#state{expire_at = barrel_p2p_time:deadline(?EXPIRY_MS), expire_above = Limit, extra = Extra}.

@@ -79,7 +79,15 @@ conflicts_test_() ->
         fun merge_joins_no_state_from_before_a_deletion/0,
         fun merge_joins_the_states_of_one_life/0,
         fun a_new_state_joins_one_that_has_arrived_during_its_callback/0,
-        fun equal_states_are_no_conflict/0,
+        fun equal_updates_are_a_conflict/0,
+        fun with_merge_equal_states_are_no_loss/0,
+        fun a_state_with_a_read_hash_is_merged/0,
+        fun a_return_to_a_read_state_is_a_loss/0,
+        fun a_removal_spares_a_return_to_the_removed_state/0,
+        fun losses_under_one_fence_are_all_listed/0,
+        fun a_loss_that_an_earlier_release_has_listed_is_not_repeated/0,
+        fun a_repeated_save_is_no_rival_of_its_first_attempt/0,
+        fun updates_that_return_to_the_state_of_a_copy_do_not_yield/0,
         fun a_converted_state_is_saved_and_displaces_no_update/0,
         fun a_node_that_was_always_alone_loses/0,
         fun a_state_that_is_gone_without_a_deletion_is_a_loss/0,
@@ -242,14 +250,102 @@ a_new_state_joins_one_that_has_arrived_during_its_callback() ->
     await(fun() -> call(a, get) =:= [coffee, sugar] end),
     ?assertEqual([], losses()).
 
-equal_states_are_no_conflict() ->
+equal_updates_are_a_conflict() ->
     [write(a, Writer, 5) || Writer <- [{majority, 1}, {minority, 2}]],
     start(test_entity),
     ?assertEqual([6, 7], [call(a, add), call(a, add)]),
     write(a, {minority, 3}, 7),
-    ?assertEqual([8, 9], [call(a, add), call(a, add)]),
-    await(fun() -> length(list_states(a)) =:= 1 end),
+    await(fun() -> losses() =:= [{<<"a">>, <<"5">>}, {<<"a">>, <<"7">>}] end),
+    ?assertEqual(8, call(a, add)),
+    await(fun() -> length(list_states(a)) =:= 1 end).
+
+%% The `merge' of this key would fail.
+with_merge_equal_states_are_no_loss() ->
+    [write(crashes, Writer, [tea]) || Writer <- [{majority, 1}, {minority, 2}]],
+    start(?MODULE),
+    ?assertEqual([tea], call(crashes, get)),
+    await(fun() -> length(list_states(crashes)) =:= 1 end),
     ?assertEqual([], losses()).
+
+a_state_with_a_read_hash_is_merged() ->
+    write(a, {majority, 1}, [1, 2]),
+    start(?MODULE),
+    suspend_sweeper(),
+    ok = call(a, {set, [1, 2, 5]}),
+    write(a, {majority, 1}, [0, 1, 2]),
+    await(fun() -> call(a, get) =:= [0, 1, 2, 5] end),
+    ?assertEqual([], losses()).
+
+%% One key returns after the save of its rival, and one during its callback.
+a_return_to_a_read_state_is_a_loss() ->
+    [write(Key, {majority, 1}, locked) || Key <- [after_save, in_callback]],
+    start(test_entity),
+    suspend_sweeper(),
+    Return = fun(Key) -> lists:foreach(fun(State) -> write(Key, {majority, 1}, State) end, [open, locked]) end,
+    ok = call(after_save, {set, broken}),
+    Return(after_save),
+    ok = call(in_callback, fun(_, locked) -> {reply, Return(in_callback), broken} end),
+    ok = sys:resume(helper(barrel_p2p_entity_map_sweeper)),
+    await(fun() -> [Key || {Key, _State} <- losses()] =:= [<<"after_save">>, <<"in_callback">>] end).
+
+a_removal_spares_a_return_to_the_removed_state() ->
+    MapKey = {a, fence({majority, 1})},
+    write(a, {majority, 1}, locked),
+    {ok, locked, Read} = barrel_p2p_map_versions:get_stamped(states, MapKey),
+    [write(a, {majority, 1}, State) || State <- [open, locked]],
+    ok = barrel_p2p_map_versions:remove_exact(states, [{MapKey, locked, Read}], #{}),
+    {ok, locked, Later} = barrel_p2p_map_versions:get_stamped(states, MapKey),
+    ?assert(Later > Read),
+    ok = barrel_p2p_map_versions:remove_exact(states, [{MapKey, locked, Later}], #{}),
+    ?assertEqual(error, barrel_p2p_map_versions:get_stamped(states, MapKey)).
+
+losses_under_one_fence_are_all_listed() ->
+    write(a, {majority, 2}, kept),
+    start(test_entity),
+    Lose = fun({Count, State}) ->
+        write(a, {minority, 1}, State),
+        await(fun() -> length(losses()) =:= Count end)
+    end,
+    lists:foreach(Lose, lists:enumerate([[1, 2], [0, 1, 2], [1, 2]])),
+    ?assertEqual([<<"[0,1,2]">>, <<"[1,2]">>, <<"[1,2]">>], [State || {_Key, State} <- losses()]).
+
+a_loss_that_an_earlier_release_has_listed_is_not_repeated() ->
+    Id = {fence({minority, 1}), erlang:phash2({state, [1, 2]})},
+    Loss = {os:system_time(millisecond), [[1, 2]]},
+    [ok = barrel_p2p_map:put(states, {<<"lost">>, Key, Id}, Loss) || Key <- [other, same]],
+    [write(Key, {majority, 2}, kept) || Key <- [other, same]],
+    write(other, {minority, 1}, [0, 1, 2]),
+    write(same, {minority, 1}, [1, 2]),
+    start(test_entity),
+    ?assertEqual([kept, kept], [call(Key, get) || Key <- [other, same]]),
+    Expected = [{<<"other">>, <<"[0,1,2]">>}, {<<"other">>, <<"[1,2]">>}, {<<"same">>, <<"[1,2]">>}],
+    ?assertEqual(Expected, losses()).
+
+%% The callback makes the attempt whose result the entity has not got.
+a_repeated_save_is_no_rival_of_its_first_attempt() ->
+    write(taken_over, {majority, 1}, 1),
+    start(test_entity),
+    #{backend := {Store, Arg}} = barrel_p2p_entity_spec:find(name),
+    Attempt = fun(Key, Handle) ->
+        {ok, _Lost} = Store:save(Arg, Key, 2, Handle),
+        {reply, ok, 2}
+    end,
+    {ok, 1, Loaded} = Store:load(Arg, taken_over),
+    ok = call(taken_over, fun(_, 1) -> Attempt(taken_over, Loaded) end),
+    ok = call(new, fun(_, 0) -> Attempt(new, undefined) end),
+    await(fun() -> [State || Key <- [new, taken_over], {_, State} <- list_states(Key)] =:= [2, 2] end),
+    ?assertEqual([], losses()).
+
+updates_that_return_to_the_state_of_a_copy_do_not_yield() ->
+    write(a, {majority, 1}, {old, 1}),
+    ok = test_entity:hook(init, fun(_, {saved, {old, Count}}) -> {ok, Count}; (_, _) -> default end),
+    start(test_entity),
+    suspend_sweeper(),
+    ?assertEqual([1, 2, ok], [call(a, Request) || Request <- [get, add, {set, 1}]]),
+    write(a, {majority, 1}, 9),
+    await(fun() -> is_integer(call(a, get)) andalso losses() =/= [] end),
+    [{<<"a">>, Lost}] = losses(),
+    ?assertEqual([1, 9], lists:sort([binary_to_integer(Lost), call(a, get)])).
 
 %% The sweeper would remove the receipts, because no member is away.
 a_converted_state_is_saved_and_displaces_no_update() ->
@@ -336,7 +432,7 @@ a_deletion_outlasts_the_week_of_a_loss() ->
     ok = barrel_p2p_map:put(states, Loss, {LastYear, [state]}),
     start(test_entity),
     suspend_sweeper(),
-    ok = barrel_p2p_entity_map_expiry:remove_expired(barrel_p2p_entity_spec:find(name)),
+    none = barrel_p2p_entity_map_expiry:remove_expired(os:system_time(millisecond), barrel_p2p_entity_spec:find(name)),
     %% this write follows the removals
     ok = barrel_p2p_map:put(states, other, value),
     ?assertEqual(not_found, barrel_p2p_map:get(states, Loss)),
