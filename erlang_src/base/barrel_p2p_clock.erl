@@ -23,11 +23,16 @@
 -spec now(second | millisecond | microsecond) -> non_neg_integer().
 now(Unit) ->
     try barrel_p2p_nif:clock_now() of
-        Us -> erlang:convert_time_unit(Us, microsecond, Unit)
+        Us -> convert(Us, Unit)
     catch
         %% Inline jobs run without the library. Such a VM has no members, and follows every step.
         error:native_not_loaded -> os:system_time(Unit)
     end.
+
+%% `erlang:convert_time_unit/3' would compute with a bignum.
+convert(Us, second) -> Us div 1000000;
+convert(Us, millisecond) -> Us div 1000;
+convert(Us, microsecond) -> Us.
 
 %% @doc Returns by how much the wall clock is ahead of this node's time; negative if it is behind,
 %% and 0 if the node follows it.
