@@ -5,11 +5,12 @@
 %%% writer. {@link check_stores} has the rules that a database shares with Raft.
 %%%
 %%% That writer is a node that was apart from this one, or a statement that was left over from a fault of
-%%% the database. A statement that the driver has sent twice is none.
+%%% the database. A statement that was sent twice is none. If such a statement meets another writer, the
+%%% request may fail with `unknown', which promises nothing about its update.
 -module(check_database).
 
 %% API
--export([is_refused/1, may_conflict/2]).
+-export([is_refused/1, is_overtaken/2, may_conflict/2]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -32,6 +33,14 @@ is_refused(#request{subject = {database_entities, _Key}, result = {error, {Step,
     Step =:= save_failed orelse Step =:= delete_failed;
 is_refused(#request{}) ->
     false.
+
+%% @doc Whether a request has failed in a way that only another writer can cause.
+-spec is_overtaken(#request{}, check_history:history()) -> boolean().
+is_overtaken(#request{subject = {database_entities, _}, result = {error, {_Step, unknown}}} = Request, History) ->
+    #request{servings = Servings, began = Began, ended = Ended} = Request,
+    check_timeline:had([database_resends], [Host || #serving{host = Host} <- Servings], Began, Ended, History);
+is_overtaken(Request, _History) ->
+    is_refused(Request).
 
 %% @doc Whether an entity can have missed a write at this time. A check reads each key, which ends that.
 -spec may_conflict(Ms :: integer(), check_history:history()) -> boolean().
@@ -62,7 +71,7 @@ judge_refusals(Served, AtChecks) ->
 judge_conflicts(Served, History) ->
     [
         verdict({database_entities, conflict_without_rival}, has_rival(Pair, Served, History), Ms, describe(Pair))
-     || {#serving{ms = Ms}, Request} = Pair <- Served, is_refused(Request)
+     || {#serving{ms = Ms}, Request} = Pair <- Served, is_overtaken(Request, History)
     ].
 
 %% A read counts too, because the first request of a key saves its initial state.
@@ -81,7 +90,7 @@ may_have_missed(Host, Other, {On, From, To}, History) ->
     not check_spread:is_linked(On, Host, From, To, History) orelse may_be_late(Other, On, From, History).
 
 may_be_late(#request{action = Action, ended = Ended} = Request, Host, Ms, History) ->
-    IsOpen = Action =:= cast orelse not check_history:is_acknowledged(Request),
+    IsOpen = Action =:= cast orelse not (check_history:is_acknowledged(Request) orelse is_refused(Request)),
     IsOpen andalso check_timeline:had([database_outage], [Host], Ms, max(Ms, Ended) + ?LATE_MS, History).
 
 %% Returns when the node of a request has last had the current state for certain.

@@ -68,7 +68,8 @@ judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, Hi
     Details = check_history:describe(Request),
     IsInTime = Ended - Began =< Limit orelse may_be_busy(Request, History),
     MayTimeOut = Limit > ?CALL_MS andalso Request#request.result =:= {error, timeout},
-    HasSucceeded = MayTimeOut orelse not has_failed(Request),
+    %% `check_database' demands the other writer
+    HasSucceeded = MayTimeOut orelse not has_failed(Request) orelse check_database:is_overtaken(Request, History),
     [
         verdict({Feature, Problem}, HasSucceeded, Began, Details),
         verdict({Feature, late_reply}, IsInTime, Began, Details)
@@ -89,9 +90,8 @@ has_failed(#request{result = {error, planned_crash}, action = Action, subject = 
     Action =/= crash andalso shop_lists:is_entity(Kind);
 has_failed(#request{result = {error, {shutdown, bad_version}}}) ->
     false;
-%% `check_database' demands a cause for each conflict.
 has_failed(Request) ->
-    not check_history:is_acknowledged(Request) andalso not check_database:is_refused(Request).
+    not check_history:is_acknowledged(Request).
 
 feature(#request{subject = {Kind, _Key}}) -> Kind;
 feature(#request{action = job}) -> jobs;

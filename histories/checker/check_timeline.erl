@@ -330,9 +330,12 @@ refine(#fault{kind = clock, hosts = [Host], from = From, to = To} = Fault, Other
 refine(Fault, _Others, _Lives) ->
     Fault.
 
-%% The writes of a node whose time was ahead lie in the future until the other clocks reach them.
+%% The writes of a node whose time was ahead lie in the future until the other clocks reach them. A
+%% lost reply blocks its connection until the timeout.
 add_aftermath(#fault{kind = clock, hosts = [Host], from = From, to = To} = Fault, Entries) ->
     Fault#fault{to = To + max(0, find_clock_error(Host, From, Entries)) * 1000};
+add_aftermath(#fault{kind = lost_replies, to = To} = Fault, _Entries) ->
+    Fault#fault{to = To + shop_driver:timeout_ms()};
 add_aftermath(Fault, _Entries) ->
     Fault.
 

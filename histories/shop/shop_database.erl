@@ -10,8 +10,9 @@
 %%% <ul>
 %%% <li>`outage': a statement is refused, or waits. One that has waited runs at the end of the outage,
 %%% even if its sender has given up. So does the reply to one that was running.</li>
-%%% <li>`resends': some connections close before or after the commit. The driver sends those statements again.</li>
-%%% <li>`lost_replies': some statements commit, and the driver reports an error.</li>
+%%% <li>`resends': some connections close, and their statements are sent again. The first send may have
+%%% committed, or may do so later.</li>
+%%% <li>`lost_replies': some statements commit, and their senders wait until their timeout.</li>
 %%% </ul>
 -module(shop_database).
 -behaviour(gen_server).
@@ -38,7 +39,10 @@
 %% The network gives up a statement after this time. The driver does so earlier.
 -define(WAIT_MS, 30000).
 -define(BROKEN_PERCENT, 30).
-%% The driver has more attempts than this, so `resends' excuses no failure.
+-define(LOST_PERCENT, 10).
+%% A statement can still be on its way for this time after its connection has closed.
+-define(LATE_MS, 3000).
+%% A driver that repeats statements has more attempts than this, so `resends' excuses no failure.
 -define(BROKEN_ATTEMPTS, 2).
 %% Above the connections of all pools.
 -define(BACKLOG, 512).
@@ -76,8 +80,8 @@ handle_call({await_reach, Host}, From, #state{faults = Faults, waiting = Waiting
         #{} -> {reply, ok, State}
     end;
 handle_call({execute, Statement, Parameters}, _From, #state{table = Table} = State) ->
-    {Rows, NewTable} = shop_sql:execute(Statement, Parameters, Table),
-    {reply, Rows, State#state{table = NewTable}}.
+    {Result, NewTable} = shop_sql:execute(Statement, Parameters, Table),
+    {reply, Result, State#state{table = NewTable}}.
 
 -spec handle_cast({set_fault, host(), fault()}, #state{}) -> {noreply, #state{}}.
 handle_cast({set_fault, Host, outage}, #state{faults = Faults} = State) ->
@@ -99,39 +103,44 @@ accept(Listener) ->
         {error, _Closed} -> ok
     end.
 
-serve({Host, Attempt, Statement, Parameters}, Socket) ->
-    Execute = fun() -> execute(Host, Statement, Parameters) end,
+serve({Host, Repeats, Query}, Socket) ->
     Fault = gen_server:call(?MODULE, {find_fault, Host}),
-    case choose_fate(Fault, Attempt, rand:uniform(100)) of
+    case choose_fate(Fault, Repeats, rand:uniform(100)) of
         answered ->
-            send(Socket, {ok, Execute()});
+            send(Socket, execute(Host, Query));
         refused ->
-            send(Socket, {error, <<"connection not available">>});
+            send(Socket, {error, refused});
         closed_before_commit ->
             ok;
         closed_after_commit ->
-            _Rows = Execute(),
+            _Result = execute(Host, Query),
             shop_journal:record({database, closed_after_commit, Host});
+        closed_on_the_way ->
+            ok = gen_tcp:close(Socket),
+            timer:sleep(rand:uniform(?LATE_MS)),
+            _Result = execute(Host, Query),
+            shop_journal:record({database, closed_on_the_way, Host});
         reply_lost ->
-            _Rows = Execute(),
+            _Result = execute(Host, Query),
             shop_journal:record({database, reply_lost, Host}),
-            send(Socket, {error, <<"tcp recv: connection timed out">>})
+            {error, closed} = gen_tcp:recv(Socket, 0),
+            ok
     end.
 
-choose_fate(outage, _Attempt, Percent) when Percent =< 50 ->
+choose_fate(outage, _Repeats, Percent) when Percent =< 50 ->
     refused;
-choose_fate(resends, Attempt, Percent) when Attempt =< ?BROKEN_ATTEMPTS, Percent =< ?BROKEN_PERCENT ->
-    shop:pick([closed_before_commit, closed_after_commit, closed_after_commit]);
-choose_fate(lost_replies, _Attempt, Percent) when Percent =< ?BROKEN_PERCENT ->
+choose_fate(resends, Repeats, Percent) when Repeats < ?BROKEN_ATTEMPTS, Percent =< ?BROKEN_PERCENT ->
+    shop:pick([closed_before_commit, closed_after_commit, closed_after_commit, closed_on_the_way]);
+choose_fate(lost_replies, _Repeats, Percent) when Percent =< ?LOST_PERCENT ->
     reply_lost;
-choose_fate(_Fault, _Attempt, _Percent) ->
+choose_fate(_Fault, _Repeats, _Percent) ->
     answered.
 
-execute(Host, Statement, Parameters) ->
+execute(Host, {Statement, Parameters}) ->
     travel(Host),
-    Rows = gen_server:call(?MODULE, {execute, Statement, Parameters}),
+    Result = gen_server:call(?MODULE, {execute, Statement, Parameters}),
     travel(Host),
-    Rows.
+    Result.
 
 travel(Host) ->
     Request = gen_server:send_request(?MODULE, {await_reach, Host}),

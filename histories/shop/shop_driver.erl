@@ -6,29 +6,40 @@
 -module(shop_driver).
 
 %% API
--export([query/2]).
+-export([query/3, timeout_ms/0]).
 
-%% The defaults of Ecto's `timeout', and of DBConnection's `checkout_retries' with the first attempt.
+%% Ecto's default.
 -define(TIMEOUT_MS, 15000).
--define(ATTEMPTS, 4).
 %% The longest wait for another connection, in which other nodes can write.
 -define(RECONNECT_MS, 1000).
 
--spec query(Sql :: iodata(), Parameters :: [term()]) -> {ok, shop_sql:rows()} | {error, Message :: binary()}.
-query(Sql, Parameters) ->
-    Statement = shop_sql:parse(iolist_to_binary(Sql)),
-    attempt(1, Statement, Parameters, barrel_p2p_time:deadline(?TIMEOUT_MS)).
+-spec timeout_ms() -> pos_integer().
+timeout_ms() ->
+    ?TIMEOUT_MS.
 
-attempt(Number, Statement, Parameters, Deadline) ->
-    case exchange({shop:setting(host), Number, Statement, Parameters}, Deadline) of
+%% @doc With `refused', the statement was not sent.
+-spec query(Sql :: binary(), Parameters :: [term()], Retries :: non_neg_integer()) ->
+    shop_sql:result() | {error, refused | closed | timeout}.
+query(Sql, Parameters, Retries) ->
+    attempt(0, Retries, {shop_sql:parse(Sql), Parameters}, barrel_p2p_time:deadline(?TIMEOUT_MS)).
+
+attempt(Repeats, Retries, Query, Deadline) ->
+    case exchange({shop:setting(host), Repeats, Query}, Deadline) of
         {ok, Bytes} ->
             binary_to_term(Bytes);
-        {error, closed} when Number < ?ATTEMPTS ->
-            timer:sleep(round(math:pow(?RECONNECT_MS, rand:uniform()))),
-            attempt(Number + 1, Statement, Parameters, Deadline);
-        {error, Reason} ->
-            {error, <<"tcp recv: ", (atom_to_binary(Reason))/binary>>}
+        {error, closed} when Repeats < Retries ->
+            reconnect(),
+            attempt(Repeats + 1, Retries, Query, Deadline);
+        {error, closed} ->
+            reconnect(),
+            {error, closed};
+        {error, timeout} ->
+            {error, timeout}
     end.
+
+%% Each order of magnitude is equally likely.
+reconnect() ->
+    timer:sleep(round(math:pow(?RECONNECT_MS, rand:uniform()))).
 
 exchange(Request, Deadline) ->
     {ok, Socket} = gen_tcp:connect(shop_database:address(), 0, [binary, {packet, 4}, {active, false}]),

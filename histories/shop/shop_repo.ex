@@ -9,14 +9,30 @@ defmodule Shop.Repo do
 end
 
 defmodule DBConnection.ConnectionError do
-  defexception [:message]
+  defexception [:message, :reason]
+end
+
+defmodule Postgrex.Error do
+  defexception [:message, :postgres]
 end
 
 defmodule Ecto.Adapters.SQL do
-  def query(Shop.Repo, statement, parameters, _options) do
-    case :shop_driver.query(statement, parameters) do
-      {:ok, rows} -> {:ok, %{rows: rows, num_rows: length(rows)}}
-      {:error, message} -> {:error, %DBConnection.ConnectionError{message: message}}
+  def query(Shop.Repo, statement, parameters, options) do
+    case :shop_driver.query(statement, parameters, Keyword.get(options, :checkout_retries, 3)) do
+      {:ok, rows} -> {:ok, %{rows: rows}}
+      {:error, reason} -> {:error, to_exception(reason)}
     end
+  end
+
+  defp to_exception(:unique_violation) do
+    %Postgrex.Error{message: "duplicate key", postgres: %{code: :unique_violation, pg_code: "23505"}}
+  end
+
+  defp to_exception(:refused) do
+    %DBConnection.ConnectionError{message: "connection not available", reason: :queue_timeout}
+  end
+
+  defp to_exception(reason) do
+    %DBConnection.ConnectionError{message: "tcp recv: " <> Atom.to_string(reason), reason: :error}
   end
 end

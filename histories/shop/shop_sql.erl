@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What PostgreSQL does for each statement of the Ecto store. Each is atomic. Pure, except that
-%%% versions are random.
+%%% @doc What PostgreSQL does for each statement of the Ecto store. Each is atomic.
 %%%
 %%% A statement is known by its whole text. So a change of the store's SQL fails each history with a
 %%% database, until its meaning is written here.
@@ -11,11 +10,11 @@
 %% API
 -export([new_table/0, parse/1, execute/3]).
 
--export_type([table/0, statement/0, rows/0]).
+-export_type([table/0, statement/0, result/0]).
 
--opaque table() :: #{{Name :: binary(), Key :: binary()} => {State :: binary(), Version :: binary()}}.
+-opaque table() :: #{{Name :: binary() | receipt, Key :: binary()} => {State :: binary(), Version :: binary()}}.
 -type statement() :: atom().
--type rows() :: [[term()]].
+-type result() :: {ok, Rows :: [[term()]]} | {error, unique_violation}.
 
 -spec new_table() -> table().
 new_table() ->
@@ -30,8 +29,29 @@ parse(Sql) ->
     end.
 
 statements() ->
+    Now = "extract(epoch FROM now())::bigint",
+    Receipt =
+        "RETURNING version) INSERT INTO barrel_p2p_entities (name, key, version, state) "
+        "SELECT 'receipt', $3::uuid::text, $3::uuid, int8send(" ++ Now ++ ") FROM changed RETURNING version",
     [
         {select, "SELECT state, version FROM barrel_p2p_entities WHERE name = $1 AND key = $2"},
+        {select_versions, "SELECT key, version FROM barrel_p2p_entities WHERE name = $1 AND key = ANY($2)"},
+        {find_write,
+            "SELECT version FROM barrel_p2p_entities WHERE version = $3::uuid "
+            "AND (name = $1 AND key = $2 OR name = 'receipt' AND key = $3::uuid::text)"},
+        {insert,
+            "WITH changed AS (INSERT INTO barrel_p2p_entities (name, key, version, state) "
+            "VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING " ++ Receipt},
+        {update,
+            "UPDATE barrel_p2p_entities SET version = $3, state = $5 "
+            "WHERE name = $1 AND key = $2 AND version = $4 RETURNING version"},
+        {delete,
+            "WITH changed AS (DELETE FROM barrel_p2p_entities "
+            "WHERE name = $1 AND key = $2 AND version = $4 " ++ Receipt},
+        {delete_receipt, "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND key = $1::uuid::text"},
+        {expire_receipts,
+            "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND state < int8send(" ++ Now ++ " - 86400)"},
+        %% the previous release
         {released_insert,
             "INSERT INTO barrel_p2p_entities (name, key, state) VALUES ($1, $2, $3) "
             "ON CONFLICT DO NOTHING RETURNING version"},
@@ -42,27 +62,56 @@ statements() ->
             "DELETE FROM barrel_p2p_entities WHERE name = $1 AND key = $2 AND version = $3 RETURNING version"}
     ].
 
--spec execute(statement(), Parameters :: [term()], table()) -> {rows(), table()}.
+-spec execute(statement(), Parameters :: [term()], table()) -> {result(), table()}.
 execute(select, [Name, Key], Table) ->
     case Table of
-        #{{Name, Key} := {State, Version}} -> {[[State, Version]], Table};
-        #{} -> {[], Table}
+        #{{Name, Key} := {State, Version}} -> {{ok, [[State, Version]]}, Table};
+        #{} -> {{ok, []}, Table}
     end;
+execute(select_versions, [Name, Keys], Table) ->
+    Found = maps:with([{Name, Key} || Key <- Keys], Table),
+    {{ok, [[Key, Version] || {{_, Key}, {_State, Version}} <- lists:sort(maps:to_list(Found))]}, Table};
+execute(find_write, [Name, Key, Version], Table) ->
+    Ids = [{Name, Key}, {receipt, Version}],
+    {{ok, [[Version] || Id <- Ids, find_version(Id, Table) =:= Version]}, Table};
+execute(insert, [Name, Key, Version, State], Table) ->
+    add_receipt(Version, replace({Name, Key}, none, {State, Version}, Table), Table);
+execute(update, [Name, Key, Version, Expected, State], Table) ->
+    replace({Name, Key}, Expected, {State, Version}, Table);
+execute(delete, [Name, Key, Version, Expected], Table) ->
+    add_receipt(Version, remove({Name, Key}, Expected, Table), Table);
+execute(delete_receipt, [Version], Table) ->
+    {{ok, []}, maps:remove({receipt, Version}, Table)};
+execute(expire_receipts, [], Table) ->
+    Oldest = <<(os:system_time(second) - 86400):64>>,
+    Stays = fun({Name, _Key}, {State, _Version}) -> Name =/= receipt orelse State >= Oldest end,
+    {{ok, []}, maps:filter(Stays, Table)};
 execute(released_insert, [Name, Key, State], Table) ->
     replace({Name, Key}, none, {State, rand:bytes(16)}, Table);
 execute(released_update, [Name, Key, State, Expected], Table) ->
     replace({Name, Key}, Expected, {State, rand:bytes(16)}, Table);
 execute(released_delete, [Name, Key, Expected], Table) ->
-    case find_version({Name, Key}, Table) of
-        Expected -> {[[Expected]], maps:remove({Name, Key}, Table)};
-        _ -> {[], Table}
-    end.
+    remove({Name, Key}, Expected, Table).
 
 replace(Id, Expected, {_State, Version} = Row, Table) ->
     case find_version(Id, Table) of
-        Expected -> {[[Version]], Table#{Id => Row}};
-        _ -> {[], Table}
+        Expected -> {{ok, [[Version]]}, Table#{Id => Row}};
+        _ -> {{ok, []}, Table}
     end.
+
+remove(Id, Expected, Table) ->
+    case find_version(Id, Table) of
+        Expected -> {{ok, [[Expected]]}, maps:remove(Id, Table)};
+        _ -> {{ok, []}, Table}
+    end.
+
+%% An error undoes the whole statement.
+add_receipt(_Version, {{ok, []}, _Unchanged}, Before) ->
+    {{ok, []}, Before};
+add_receipt(Version, _Changed, Before) when is_map_key({receipt, Version}, Before) ->
+    {{error, unique_violation}, Before};
+add_receipt(Version, {_Result, Table}, _Before) ->
+    {{ok, [[Version]]}, Table#{{receipt, Version} => {<<(os:system_time(second)):64>>, Version}}}.
 
 find_version(Id, Table) ->
     case Table of
