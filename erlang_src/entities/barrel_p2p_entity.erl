@@ -199,7 +199,7 @@ child_spec(Options) ->
         | {missing_callback, mfa()}
         | {missing_dependency, ra, Remedy :: binary()}
         | {unsafe_dependency, ra, Cause :: binary(), Remedy :: binary()}
-        | {store_changed, From :: store(), Remedy :: binary()}
+        | {store_changed, From :: store() | unknown, Remedy :: binary()}
         | {unusable_map, barrel_p2p_map:name(), Cause :: term()}
         | {already_started, pid()}
         | not_started.

@@ -7,8 +7,11 @@ defmodule Cart do
   def start, do: {:ok, _} = Supervisor.start_child(:kernel_safe_sup, child_spec([]))
 
   @doc "Returns `:ok`, or the reason of the failure."
-  def add(customer, item) do
-    call(customer, {:add, item})
+  def add(customer, item), do: attempt(customer, {:add, item})
+
+  @doc "Returns the reply, or the reason of the failure."
+  def attempt(customer, request) do
+    call(customer, request)
   catch
     :exit, {reason, _call} -> reason
   end
@@ -19,5 +22,6 @@ defmodule Cart do
 
   @impl true
   def handle_call({:add, item}, _from, items), do: {:reply, :ok, items ++ [item]}
+  def handle_call({:remove, item}, _from, items), do: {:reply, :ok, items -- [item]}
   def handle_call(:items, _from, items), do: {:reply, items, items}
 end

@@ -6,9 +6,15 @@ defmodule Repo do
     defexception [:message, :postgres]
   end
 
-  @codes %{"40001" => :serialization_failure, "42P01" => :undefined_table}
+  @codes %{
+    "23505" => :unique_violation,
+    "40001" => :serialization_failure,
+    "42P01" => :undefined_table
+  }
 
-  def config, do: []
+  def __adapter__, do: Ecto.Adapters.Postgres
+
+  def config, do: Application.get_env(:shop, Repo, [])
 
   def query(statement, parameters \\ []) do
     port = String.to_integer(System.fetch_env!("PGPORT"))
@@ -16,13 +22,20 @@ defmodule Repo do
 
     case pgsql(:connect, [[as_binary: true] ++ address]) do
       {:ok, connection} ->
-        result = execute(connection, statement, parameters)
-        :ok = pgsql(:terminate, [connection])
+        result = execute(connection, statement, Enum.map(parameters, &encode/1))
+        :ok = close(connection)
         result
 
       {:error, reason} ->
         {:error, %Error{message: "cannot connect: #{inspect(reason)}"}}
     end
+  end
+
+  # The driver exits if the server closes the socket before it does.
+  defp close(connection) do
+    pgsql(:terminate, [connection])
+  catch
+    :exit, {:tcp_close, _call} -> :ok
   end
 
   defp execute(connection, statement, parameters) do
@@ -31,9 +44,18 @@ defmodule Repo do
       {:ok, %{rows: to_values(rows)}}
     else
       {:error, fields} ->
-        {:error, %Error{message: fields[:message], postgres: %{code: @codes[fields[:code]]}}}
+        postgres = %{code: @codes[fields[:code]], pg_code: fields[:code]}
+        {:error, %Error{message: fields[:message], postgres: postgres}}
     end
   end
+
+  # The driver sends a charlist as text, and knows no arrays.
+  defp encode(texts) when is_list(texts) do
+    quoted = for text <- texts, do: ~s("#{String.replace(text, ["\\", ~s(")], &("\\" <> &1))}")
+    ~c"{#{Enum.join(quoted, ",")}}"
+  end
+
+  defp encode(other), do: other
 
   # The driver is no dependency, and the other tests compile without it.
   defp pgsql(function, arguments), do: apply(:pgsql, function, arguments)
@@ -46,12 +68,18 @@ defmodule Repo do
 end
 
 defmodule Ecto.Adapters.SQL do
-  @moduledoc "A stand-in."
-  def query(repo, statement, parameters, _options), do: repo.query(statement, parameters)
+  @moduledoc "A stand-in. A test can put a network between the store and the database."
+
+  def query(repo, statement, parameters, _options) do
+    network = Application.get_env(:shop, :network, fn send -> send.() end)
+    network.(fn -> repo.query(statement, parameters) end)
+  end
 end
 
 defmodule Ecto.Migration do
   @moduledoc "A stand-in."
+  def prefix, do: Process.get(:prefix)
+
   def execute(statement) do
     {:ok, _} = Repo.query(statement)
     :ok

@@ -9,28 +9,38 @@ defmodule BarrelP2P.EctoStore.Migration do
         def up, do: BarrelP2P.EctoStore.Migration.up()
         def down, do: BarrelP2P.EctoStore.Migration.down()
       end
+
+  The option `:prefix` names the schema of the table, which must exist. Its default is the prefix
+  with which the migration runs, as in `mix ecto.migrate --prefix shop`.
   """
 
   @compile {:no_warn_undefined, Ecto.Migration}
 
-  # Each write gets a random version. A counter in the row would begin again after a delete, and a
-  # sequence after the restore of a backup, so that an old entity could overwrite a newer row.
-  # The order of the collation "C" does not change with the C library of the server.
-  @create """
-  CREATE TABLE IF NOT EXISTS barrel_p2p_entities (
-    name    text COLLATE "C" NOT NULL,
-    key     text COLLATE "C" NOT NULL,
-    version uuid NOT NULL DEFAULT gen_random_uuid(),
-    state   bytea NOT NULL,
-    PRIMARY KEY (name, key)
-  )
-  """
+  alias BarrelP2P.EctoStore.Table
 
   @doc "Creates the table `barrel_p2p_entities`, unless it exists."
-  @spec up() :: :ok
-  def up, do: Ecto.Migration.execute(@create)
+  @spec up(prefix: String.t() | nil) :: :ok
+  def up(options \\ []) do
+    # Each write gets a random version. A counter in the row would begin again after a delete, and a
+    # sequence after the restore of a backup, so that an old entity could overwrite a newer row.
+    # The order of the collation "C" does not change with the C library of the server.
+    Ecto.Migration.execute("""
+    CREATE TABLE IF NOT EXISTS #{table(options)} (
+      name    text COLLATE "C" NOT NULL,
+      key     text COLLATE "C" NOT NULL,
+      version uuid NOT NULL DEFAULT gen_random_uuid(),
+      state   bytea NOT NULL,
+      PRIMARY KEY (name, key)
+    )
+    """)
+  end
 
   @doc "Drops the table, with the states of all entities."
-  @spec down() :: :ok
-  def down, do: Ecto.Migration.execute("DROP TABLE IF EXISTS barrel_p2p_entities")
+  @spec down(prefix: String.t() | nil) :: :ok
+  def down(options \\ []), do: Ecto.Migration.execute("DROP TABLE IF EXISTS #{table(options)}")
+
+  defp table(options) do
+    options = Keyword.validate!(options, prefix: Ecto.Migration.prefix())
+    Table.sql_name(options[:prefix])
+  end
 end
