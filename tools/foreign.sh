@@ -3,13 +3,15 @@
 #
 # Runs other projects' software over this library. Each part is a script in tools/foreign:
 #
-#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [phoenix] [download] [raft] [raft_release] [alerts] [openssl]
+#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [install] [examples] [page] [phoenix] [ecto] [download]
+#                         [raft] [raft_release] [alerts] [openssl]
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed[, N skipped]'.
 # FOREIGN_ELIXIR names a directory with the programs of another Elixir, and perhaps of its Erlang, in place of Debian's.
 # PHOENIX_LIBS names a directory with Phoenix, Bandit, Ecto SQL, Postgrex, Jason and their dependencies, compiled by that
-# Elixir, such as _build/prod/lib of a Phoenix project. Without it, the part `phoenix' is skipped.
+# Elixir, such as _build/prod/lib of a Phoenix project. Without it, the parts `phoenix' and `ecto' are skipped. The latter
+# needs neither Phoenix nor Bandit.
 # FOREIGN_OPENSSL names the prefix of OpenSSL 3.5 or newer, in place of conda-forge's.
 set -eu
 
@@ -52,7 +54,7 @@ install_openssl() {
         fail "there is no OpenSSL 3.5: install micromamba, or set FOREIGN_OPENSSL"
 }
 
-[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page phoenix download raft raft_release alerts openssl
+[ $# -gt 0 ] || set -- rabbitmq erlang elixir install examples page phoenix ecto download raft raft_release alerts openssl
 packages=()
 with_libraries=()
 for part; do
@@ -66,6 +68,11 @@ for part; do
             with_libraries+=(chromium-headless-shell pgbouncer postgresql-15)
             [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir)
             ;;
+        ecto)
+            [ -n "${PHOENIX_LIBS:-}" ] || continue
+            packages+=(postgresql-15) with_libraries+=(postgresql-15)
+            [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir)
+            ;;
         # The part has no network, so its package is installed now.
         raft | raft_release)
             bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part $part"
@@ -74,7 +81,7 @@ for part; do
         alerts) command -v promtool >/dev/null || packages+=(prometheus) ;;
         openssl) [ -n "${FOREIGN_OPENSSL:-}" ] || install_openssl ;;
         erlang | examples) ;;
-        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, phoenix, download, raft, raft_release, alerts and openssl" ;;
+        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, install, examples, page, phoenix, ecto, download, raft, raft_release, alerts and openssl" ;;
     esac
 done
 [ -f "$BARREL_P2P_LIBS/barrel_p2p/priv/barrel_p2p_nif.so" ] || fail "the library is not built: make build"
@@ -97,8 +104,8 @@ trap 'exit 130' INT
 
 for part; do
     echo "==> $part"
-    if [ "$part" = phoenix ] && [ -z "${PHOENIX_LIBS:-}" ]; then
-        echo "skipped: phoenix, because PHOENIX_LIBS names no compiled libraries" | tee -a "$work/results"
+    if [[ $part == phoenix || $part == ecto ]] && [ -z "${PHOENIX_LIBS:-}" ]; then
+        echo "skipped: $part, because PHOENIX_LIBS names no compiled libraries" | tee -a "$work/results"
         continue
     fi
     FOREIGN_WORK=$work timeout --foreground --signal KILL $part_timeout "${isolate[@]}" bash "$root/tools/foreign/$part.sh" </dev/null ||

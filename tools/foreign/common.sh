@@ -135,6 +135,21 @@ make_repository() {
     git -C "$work/repository" -c user.name=test -c user.email=test@example.com commit -q -m package
 }
 
+# as_user COMMAND...: PostgreSQL and PgBouncer do not run as root.
+as_user() {
+    local libraries=("$debian"/{usr/,}lib/*-linux-gnu*)
+    LD_LIBRARY_PATH=$(IFS=: && echo "${libraries[*]}") unshare --map-user=65534 --map-group=65534 "$@"
+}
+
+# list_versions LIBRARY...: those of Elixir, and of these libraries in $PHOENIX_LIBS.
+list_versions() {
+    local name
+    echo -n "Elixir $(elixir --short-version)"
+    for name; do
+        echo -n ", $name $(sed -n 's/.*{vsn, *"\([^"]*\)".*/\1/p' "$PHOENIX_LIBS/$name/ebin/$name.app")"
+    done
+}
+
 # read_only COMMAND...: runs the command in a mount namespace in which nothing can be written.
 read_only() {
     # shellcheck disable=SC2016 # the inner shell expands them

@@ -26,12 +26,6 @@ await() {
     done
 }
 
-# Neither program runs as root.
-as_user() {
-    local libraries=("$debian"/{usr/,}lib/*-linux-gnu*)
-    LD_LIBRARY_PATH=$(IFS=: && echo "${libraries[*]}") unshare --map-user=65534 --map-group=65534 "$@"
-}
-
 start_postgres() {
     as_user "$postgres/postgres" -D "$work/database" -h "$network.1" -k '' >>"$work/postgres.output" 2>&1 &
 }
@@ -369,14 +363,6 @@ has_each_acknowledged_item_once() {
     prints "" comm -12 "$work/refused" "$work/stored"
 }
 
-list_versions() {
-    local name
-    echo -n "Elixir $(elixir --short-version)"
-    for name in phoenix plug bandit ecto ecto_sql postgrex; do
-        echo -n ", $name $(sed -n 's/.*{vsn, *"\([^"]*\)".*/\1/p' "$PHOENIX_LIBS/$name/ebin/$name.app")"
-    done
-}
-
 mkdir listed serving
 update_dns
 mount --bind hosts /etc/hosts
@@ -386,7 +372,8 @@ require "phoenix: PostgreSQL and PgBouncer start" start_database
 require "phoenix: the checks compile" erlc -Werror "$root"/tools/foreign/{page/page_browser,phoenix/mounted_checks}.erl
 require "phoenix: the project is written" write_project
 cd my_app
-require "phoenix: the installer and the migration run, with $(list_versions)" install_and_migrate
+require "phoenix: the installer and the migration run, with $(list_versions phoenix plug bandit ecto ecto_sql postgrex)" \
+    install_and_migrate
 check "phoenix: the carts work in Ecto's sandbox" passes_in_the_sandbox
 require "phoenix: the release is built, and has a token" build_and_create_token
 unset ERL_LIBS
