@@ -176,8 +176,8 @@ has_crash_report(Reason, <<?CRASH_REMEDY>>) ->
 has_crash_report(_Reason, _Remedy) ->
     false.
 
-%% The size of a state and the form of a key are faults of that key.
-note_store_failure({_Kind, too_large}, _Spec) ->
+%% A store that refuses an old state, a large state or the form of a key works as it should.
+note_store_failure({_Kind, Cause}, _Spec) when Cause =:= conflict; Cause =:= too_large ->
     ok;
 note_store_failure({_Kind, {unsupported_key, _Why}}, _Spec) ->
     ok;

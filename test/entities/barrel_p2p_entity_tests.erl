@@ -417,7 +417,7 @@ a_conflict_or_failed_save_loads_the_key_again() ->
     1 = call(a, add),
     true = ets:insert(Table, {a, other_writer, 10}),
     ?assertFails({save_failed, conflict}, call(a, add)),
-    ?assertEqual(11, call(a, add)),
+    ?assertEqual({11, []}, {call(a, add), findings()}),
     hook(save, fun(_, _) -> ok end),
     ?assertFails({save_failed, {bad_return_value, {test_entity, save}, ok}}, call(a, add)),
     ok = cast(a, add),
