@@ -10,7 +10,7 @@
 -module(check_database).
 
 %% API
--export([is_refused/1, is_overtaken/2, may_conflict/2]).
+-export([is_refused/1, is_overtaken/2, may_lose_cast/3, may_conflict/2]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -41,6 +41,19 @@ is_overtaken(#request{subject = {database_entities, _}, result = {error, {_Step,
     check_timeline:had([database_resends], [Host || #serving{host = Host} <- Servings], Began, Ended, History);
 is_overtaken(Request, _History) ->
     is_refused(Request).
+
+%% @doc Whether the save of a cast can have ended with `unknown', after which it must not run again.
+-spec may_lose_cast({#serving{}, #request{}}, OfKey :: [{#serving{}, #request{}}], check_history:history()) ->
+    boolean().
+may_lose_cast({#serving{host = Host, ms = Ms}, #request{subject = {database_entities, _}}}, OfKey, History) ->
+    Until = Ms + shop_driver:timeout_ms(),
+    IsRival = fun({#serving{host = On, ms = At}, #request{ended = Ended}}) ->
+        On =/= Host andalso At =< Until andalso max(At, Ended) + ?LATE_MS >= Ms andalso
+            not check_spread:is_linked(On, Host, min(At, Ms), max(At, Ms), History)
+    end,
+    check_timeline:had([database_resends], [Host], Ms, Until, History) andalso lists:any(IsRival, OfKey);
+may_lose_cast(_Cast, _OfKey, _History) ->
+    false.
 
 %% @doc Whether an entity can have missed a write at this time. A check reads each key, which ends that.
 -spec may_conflict(Ms :: integer(), check_history:history()) -> boolean().

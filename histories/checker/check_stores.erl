@@ -111,7 +111,7 @@ list_changes(Kind, Served, History) ->
             ordered = find_position(Id, Orders)
         }
     end,
-    [ToChange(Pair, Confirmed) || Pair <- Writes, Confirmed <- confirm(Pair, Witnesses, History)].
+    [ToChange(Pair, Confirmed) || Pair <- Writes, Confirmed <- confirm(Pair, Served, Witnesses, History)].
 
 %% Returns for each id the first of these requests that has found it.
 first_with_id(Served) ->
@@ -124,8 +124,8 @@ find_position(Id, Requests) ->
     end.
 
 %% Returns the callback and the write that confirm a change, if any do. Only the last run of a cast counts.
-confirm({Serving, #request{id = Id, servings = Servings} = Request}, Witnesses, History) ->
-    IsSaved = is_saved(Serving, Request, History),
+confirm({Serving, #request{id = Id, servings = Servings} = Request} = Pair, Served, Witnesses, History) ->
+    IsSaved = is_saved(Pair, Served, History),
     case {Serving =:= lists:last(Servings), IsSaved, Witnesses} of
         {true, true, _} ->
             [{Serving, check_conflicts:to_write(Serving, Request, History)}];
@@ -135,9 +135,11 @@ confirm({Serving, #request{id = Id, servings = Servings} = Request}, Witnesses, 
             []
     end.
 
-is_saved(#serving{host = Host, ms = Ms}, #request{action = cast, subject = {Kind, _}} = Cast, History) ->
-    check_duty:is_owed(need(Kind), Host, Cast#request.began, Ms + ?FAILOVER_MS, History);
-is_saved(_Serving, Call, _History) ->
+is_saved({#serving{host = Host, ms = Ms}, #request{action = cast} = Cast} = Pair, Served, History) ->
+    #request{subject = {Kind, _}, began = Began} = Cast,
+    check_duty:is_owed(need(Kind), Host, Began, Ms + ?FAILOVER_MS, History) andalso
+        not check_database:may_lose_cast(Pair, Served, History);
+is_saved({_Serving, Call}, _Served, _History) ->
     is_acknowledged(Call).
 
 %%%===================================================================
