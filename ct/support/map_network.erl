@@ -193,11 +193,10 @@ handle_call({Map, unreachable, []}, _From, State) ->
     {reply, maps:keys(State#state.replicas) -- [Map | peers(Map, State)], State};
 handle_call({Map, fetch_from_all, _}, _From, State) ->
     {reply, ok, lists:foldl(fun(Peer, Acc) -> fetch(Peer, Map, Acc) end, State, peers(Map, State))};
-handle_call({Map, get_stamped, [_, MapKey]}, _From, State) ->
-    case (replica(Map, State))#replica.entries of
-        #{MapKey := #entry{order = {Stamp, _}, content = {value, Value}}} -> {reply, {ok, Value, Stamp}, State};
-        _ -> {reply, error, State}
-    end;
+handle_call({Map, get_stamped, [_, MapKeys]}, _From, State) ->
+    Entries = maps:to_list(maps:with(MapKeys, (replica(Map, State))#replica.entries)),
+    Stamped = [{MapKey, {Value, Stamp}} || {MapKey, #entry{order = {Stamp, _}, content = {value, Value}}} <- Entries],
+    {reply, maps:from_list(Stamped), State};
 handle_call({Map, await_everywhere, [_, MapKeys | _]}, _From, State) ->
     {reply, MapKeys, copy(Map, MapKeys, State)};
 handle_call({Map, write_with_copies, [_, {_, Bytes, _} = Write | _]}, _From, State) ->

@@ -18,20 +18,22 @@
 
 -define(BUSY_RETRY_MS, 100).
 
-%% @doc Returns the value of a key with its stamp. It may be newer than that of `barrel_p2p_map:get/2'.
-%% `error': the gossip node does not run, has no such value, or has recalled it without its stamp.
--spec get_stamped(name(), key()) -> {ok, value(), stamp()} | error.
-get_stamped(Name, Key) ->
+%% @doc Returns the values of keys with their stamps. A value may be newer than that of `barrel_p2p_map:get/2'.
+%% A key is left out if the gossip node does not run, has no value for it, or has recalled that without its stamp.
+-spec get_stamped(name(), [key()]) -> #{key() => {value(), stamp()}}.
+get_stamped(Name, Keys) ->
     Map = barrel_p2p_map_sup:id(Name),
-    KeyBytes = barrel_p2p_canonical:encode(Key),
-    case barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_stamp(Node, Id, Map, KeyBytes) end) of
-        {ok, {Stamp, Bytes}} ->
-            decode_stamped(Bytes, Stamp);
-        {error, busy} ->
+    Send = fun(Key, Requests) ->
+        Bytes = barrel_p2p_canonical:encode(Key),
+        Request = fun(Node, Id) -> barrel_p2p_nif:map_stamp(Node, Id, Map, Bytes) end,
+        barrel_p2p_gossip:request_write(Request, Key, Requests)
+    end,
+    case collect_stamped(lists:foldl(Send, gen_server:reqids_new(), Keys), #{}, []) of
+        {Stamped, []} ->
+            Stamped;
+        {Stamped, Refused} ->
             timer:sleep(?BUSY_RETRY_MS),
-            get_stamped(Name, Key);
-        _NoneOrClosed ->
-            error
+            maps:merge(Stamped, get_stamped(Name, Refused))
     end.
 
 %% @doc Removes each key if it has this value, and this stamp if there is one, in this order. A later write
@@ -81,10 +83,22 @@ send(Name, Write) ->
             ok
     end.
 
-decode_stamped(Bytes, Stamp) ->
+collect_stamped(Requests, Stamped, Refused) ->
+    case gen_server:receive_response(Requests, infinity, true) of
+        {{reply, {ok, {Stamp, Bytes}}}, Key, Others} ->
+            collect_stamped(Others, add_decoded(Key, Bytes, Stamp, Stamped), Refused);
+        {{reply, {error, busy}}, Key, Others} ->
+            collect_stamped(Others, Stamped, [Key | Refused]);
+        {_NoneOrClosed, _Key, Others} ->
+            collect_stamped(Others, Stamped, Refused);
+        no_request ->
+            {Stamped, Refused}
+    end.
+
+add_decoded(Key, Bytes, Stamp, Stamped) ->
     case barrel_p2p_term:decode(Bytes) of
-        {ok, Value} -> {ok, Value, Stamp};
-        {error, _} -> error
+        {ok, Value} -> Stamped#{Key => {Value, Stamp}};
+        {error, _} -> Stamped
     end.
 
 to_removal({Key, Value, none}) ->
@@ -107,8 +121,8 @@ remove_remaining(Name, [{Key, Value, _Stamp} = Entry | Later], Options) ->
     end.
 
 add_stamp(Name, {Key, Value, none} = Entry) ->
-    case get_stamped(Name, Key) of
-        {ok, Value, Stamp} -> {Key, Value, Stamp};
+    case get_stamped(Name, [Key]) of
+        #{Key := {Value, Stamp}} -> {Key, Value, Stamp};
         _Changed -> Entry
     end;
 add_stamp(_Name, Entry) ->

@@ -10,7 +10,8 @@
 -module(barrel_p2p_entity_map_entries).
 
 %% API
--export([read/2, read_checked/2, write/4, write_initial/4, remove/2, remove_receipts/2, map_key/2, write_options/1]).
+-export([read/2, map_versions/3, read_checked/2]).
+-export([write/4, write_initial/4, remove/2, remove_receipts/2, map_key/2, write_options/1]).
 
 -type spec() :: barrel_p2p_entity_spec:shared().
 -type key() :: barrel_p2p_entity:key().
@@ -26,6 +27,8 @@
 
 %% Long enough to notice that the only other replica has died.
 -define(WRITE_MS, 30000).
+%% Their states are in memory at once, and take a part of the queue of the gossip node.
+-define(READ_BATCH, 500).
 
 %%%===================================================================
 %%% Reading
@@ -39,15 +42,33 @@
 read(Spec, Key) ->
     read(Spec, Key, below_highest).
 
-read(#{store := {map, Map}} = Spec, Key, Stamps) ->
-    {Status, Rows} = barrel_p2p_entity_map_index:lookup(Spec, Key),
-    Stamped = select_stamped(Stamps, Rows),
-    Versions = [read_version(Map, Key, Row, Stamped) || Row <- Rows],
-    case lists:member(removed, Versions) of
-        %% its successor may have arrived after the lookup too
-        true -> read(Spec, Key, Stamps);
-        false -> {Status, barrel_p2p_entity_map_lineage:classify(Versions)}
-    end.
+%% @doc Applies a function to the versions of each key, as {@link read/2} returns them. Many keys share
+%% each wait for another process, so that a caller keeps up with many writers.
+-spec map_versions(fun((key(), versions()) -> Result), [key()], spec()) -> [Result].
+map_versions(_Fun, [], _Spec) ->
+    [];
+map_versions(Fun, Keys, Spec) ->
+    Batch = lists:sublist(Keys, ?READ_BATCH),
+    Results = [Fun(Key, Versions) || {Key, {_Status, Versions}} <- read_batch(Spec, Batch, below_highest)],
+    Results ++ map_versions(Fun, lists:nthtail(length(Batch), Keys), Spec).
+
+read(Spec, Key, Stamps) ->
+    [{_Key, Result}] = read_batch(Spec, [Key], Stamps),
+    Result.
+
+read_batch(#{store := {map, Map}} = Spec, Keys, Stamps) ->
+    Found = barrel_p2p_entity_map_index:lookup(Spec, Keys),
+    MapKeys = [map_key(Key, Fence, state) || {Key, _, Rows} <- Found, Fence <- select_stamped(Stamps, Rows)],
+    Stamped = barrel_p2p_map_versions:get_stamped(Map, MapKeys),
+    Read = fun({Key, Status, Rows}) ->
+        Versions = [read_version(Map, Key, Row, Stamped) || Row <- Rows],
+        case lists:member(removed, Versions) of
+            %% its successor may have arrived after the lookup too
+            true -> {Key, read(Spec, Key, Stamps)};
+            false -> {Key, {Status, barrel_p2p_entity_map_lineage:classify(Versions)}}
+        end
+    end,
+    lists:map(Read, Found).
 
 select_stamped(below_highest, [_ | _] = Rows) -> select_stamped(all, Rows -- [lists:max(Rows)]);
 select_stamped(_Stamps, Rows) -> [Fence || {Fence, state} <- Rows, Fence > 0].
@@ -70,7 +91,7 @@ check_read({Status, Versions}, Spec) ->
     end.
 
 read_version(Map, Key, {Fence, Kind}, Stamped) ->
-    case get_entry(Map, map_key(Key, Fence, Kind), lists:member(Fence, Stamped)) of
+    case get_entry(Map, map_key(Key, Fence, Kind), Stamped) of
         {ok, Value, Stamp} ->
             Version = #{fence => Fence, stamp => Stamp, content => {Kind, Value}, receipt => none},
             Stored = barrel_p2p_map:get(Map, receipt_key(Key, Fence)),
@@ -79,17 +100,11 @@ read_version(Map, Key, {Fence, Kind}, Stamped) ->
             removed
     end.
 
-get_entry(Map, MapKey, NeedsStamp) ->
-    case barrel_p2p_map:get(Map, MapKey) of
-        {ok, Value} when NeedsStamp -> get_stamped(Map, MapKey, Value);
-        {ok, Value} -> {ok, Value, none};
-        _NotFound -> removed
-    end.
-
-get_stamped(Map, MapKey, Shown) ->
-    case barrel_p2p_map_versions:get_stamped(Map, MapKey) of
-        {ok, _Value, _Stamp} = Stamped -> Stamped;
-        error -> {ok, Shown, none}
+get_entry(Map, MapKey, Stamped) ->
+    case {barrel_p2p_map:get(Map, MapKey), Stamped} of
+        {{ok, _Shown}, #{MapKey := {Value, Stamp}}} -> {ok, Value, Stamp};
+        {{ok, Value}, _} -> {ok, Value, none};
+        {_NotFound, _} -> removed
     end.
 
 %%%===================================================================
@@ -137,8 +152,9 @@ list_attempts(Spec, Key, #{content := Content, read := Read}, Live) ->
 
 %% A write does not return its stamp. No other node overwrites that version.
 add_stamp(#{store := {map, Map}}, Key, #{stamp := none, content := {state, Saved}} = Version) ->
-    case barrel_p2p_map_versions:get_stamped(Map, map_key(Key, Version)) of
-        {ok, Saved, Stamp} -> Version#{stamp := Stamp};
+    MapKey = map_key(Key, Version),
+    case barrel_p2p_map_versions:get_stamped(Map, [MapKey]) of
+        #{MapKey := {Saved, Stamp}} -> Version#{stamp := Stamp};
         _ReplacedOrRemoved -> Version
     end;
 add_stamp(_Spec, _Key, Version) ->

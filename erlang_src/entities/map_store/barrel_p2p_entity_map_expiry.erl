@@ -203,6 +203,8 @@ measure_extra(Tag, Spec) ->
         [{NewestMs, _Bytes} | _] = Extra -> {length(Extra), NewestMs}
     end.
 
+select_extra(_Tag, {0, _NewestMs}, _Guards, _Spec) ->
+    [];
 select_extra(Tag, {Count, NewestMs}, Guards, Spec) ->
     Rows = select(Tag, [{'=<', ?WRITTEN, NewestMs} | Guards], '$_', Spec),
     lists:sublist(lists:keysort(#row.written_ms, Rows), Count).
@@ -225,7 +227,10 @@ skip_within(_Entries, _Room, Sizes) ->
 
 %% Returns the number of removals.
 remove_rows(Rows, #{store := {map, Map}} = Spec) ->
-    Unused = [Row || Row <- Rows, not is_in_use(Row#row.map_key, Spec)],
+    Keys = [Key || #row{map_key = {Tag, Key, _}} <- Rows, Tag =:= <<"deleted">> orelse Tag =:= <<"read">>],
+    Lists = barrel_p2p_entity_map_entries:map_versions(fun list_in_use/2, Keys, Spec),
+    InUse = maps:from_keys(lists:append(Lists), []),
+    Unused = [Row || Row <- Rows, not is_map_key(Row#row.map_key, InUse)],
     ok = note_dropped(Map, [WallMs || #row{map_key = {<<"deleted">>, _, _}, written_ms = WallMs} <- Unused]),
     Remove = fun({Number, #row{map_key = MapKey}}) -> remove(Number, Map, MapKey) end,
     lists:foreach(Remove, lists:enumerate(Unused)),
@@ -235,15 +240,12 @@ note_dropped(_Map, []) -> ok;
 note_dropped(Map, MarkerTimes) -> barrel_p2p_map_absence:note_dropped(Map, lists:max(MarkerTimes)).
 
 %% A marker stays while it hides a version or is in a conflict, and a receipt while an older version stays.
-is_in_use({<<"deleted">>, Key, Fence}, Spec) ->
-    {_Status, #{live := Live, outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Spec, Key),
-    length(Live) > 1 orelse has_lower(Fence, Live ++ Outdated);
-is_in_use({<<"read">>, Key, Fence}, Spec) ->
-    {_Status, #{live := Live, outdated := Outdated}} = barrel_p2p_entity_map_entries:read(Spec, Key),
-    HasVersion = lists:any(fun(#{fence := Own}) -> Own =:= Fence end, Live ++ Outdated),
-    HasVersion andalso (length(Live) > 1 orelse has_lower(Fence, Outdated));
-is_in_use(_MapKey, _Spec) ->
-    false.
+list_in_use(Key, #{live := Live, outdated := Outdated}) ->
+    All = Live ++ Outdated,
+    IsInUse = fun(Fence, Older) -> length(Live) > 1 orelse has_lower(Fence, Older) end,
+    Markers = [Fence || #{fence := Fence, content := {deleted, _}} <- All, IsInUse(Fence, All)],
+    Receipts = [Fence || #{fence := Fence} <- All, IsInUse(Fence, Outdated)],
+    [{<<"deleted">>, Key, Fence} || Fence <- Markers] ++ [{<<"read">>, Key, Fence} || Fence <- Receipts].
 
 has_lower(Fence, Versions) ->
     lists:any(fun(#{fence := Other}) -> Other < Fence end, Versions).

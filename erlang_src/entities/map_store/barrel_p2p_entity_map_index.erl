@@ -77,10 +77,10 @@ await_reply(Message, Spec, Timeout) ->
         _ -> timeout
     end.
 
-%% @doc Returns the versions of a key. Exits with `no_such_map' if the map was closed.
--spec lookup(spec(), key()) -> {ok | incomplete, [{fence(), kind()}]}.
-lookup(Spec, Key) ->
-    case call({lookup, Key}, Spec) of
+%% @doc Returns the versions of each key. Exits with `no_such_map' if the map was closed.
+-spec lookup(spec(), [key()]) -> [{key(), ok | incomplete, [{fence(), kind()}]}].
+lookup(Spec, Keys) ->
+    case call({lookup, Keys}, Spec) of
         {error, Reason} -> exit(Reason);
         Found -> Found
     end.
@@ -174,12 +174,10 @@ handle_call(sync, From, #state{waiting = Waiting} = State) ->
     {noreply, start_sync(State#state{waiting = [From | Waiting]})};
 handle_call(events, _From, State) ->
     {reply, ok, State};
-handle_call({lookup, Key}, _From, #state{index = Index, incomplete = Incomplete} = State) ->
-    Rows = [{Fence, Kind} || {_, Fence, Kind} <- ets:lookup(Index, Key)],
-    case {is_open(State), ets:member(Incomplete, Key)} of
-        {true, false} -> {reply, {ok, Rows}, State};
-        {true, true} -> {reply, {incomplete, Rows}, State};
-        {false, _} -> {reply, {error, no_such_map}, reopen(State)}
+handle_call({lookup, Keys}, _From, State) ->
+    case is_open(State) of
+        true -> {reply, [lookup_key(Key, State) || Key <- Keys], State};
+        false -> {reply, {error, no_such_map}, reopen(State)}
     end;
 handle_call(list_keys, _From, #state{index = Index, incomplete = Incomplete} = State) ->
     Rows = ets:select(Index, [{{'$1', '_', '_'}, [], [{{'$1', []}}]}]) ++ ets:tab2list(Incomplete),
@@ -236,6 +234,13 @@ parse(Key, Fence, Kind) ->
     case is_integer(Fence) andalso barrel_p2p_fences:is_fence(abs(Fence)) of
         true -> {Key, Fence, Kind};
         false -> none
+    end.
+
+lookup_key(Key, #state{index = Index, incomplete = Incomplete}) ->
+    Rows = [{Fence, Kind} || {_, Fence, Kind} <- ets:lookup(Index, Key)],
+    case ets:member(Incomplete, Key) of
+        false -> {Key, ok, Rows};
+        true -> {Key, incomplete, Rows}
     end.
 
 add_entry(MapKey, Value, #state{index = Index, expiring = Expiring} = State) ->

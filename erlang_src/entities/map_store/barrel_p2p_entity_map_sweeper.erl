@@ -104,7 +104,8 @@ sweep_keys(#state{waiting = Waiting, pending = Pending} = State) when Waiting =:
 sweep_keys(#state{spec = Spec} = Before) ->
     Situation = observe(Spec),
     State = note_situation(Situation, Before),
-    Steps = [{Key, choose_step(Key, Situation, Spec)} || Key <- list_due(State)],
+    Choose = fun(Key, Versions) -> {Key, choose_step(Key, Versions, Situation, Spec)} end,
+    Steps = barrel_p2p_entity_map_entries:map_versions(Choose, list_due(State), Spec),
     ok = remove_all([Removal || {_, {remove, _, _, _}} = Removal <- Steps], Situation, Spec),
     ok = load_all([Key || {Key, rewrite} <- Steps], Spec),
     lists:foldl(fun record_step/2, State, Steps).
@@ -129,8 +130,7 @@ list_due(#state{pending = Pending}) ->
     [Key || {Key, {_Attempts, At}} <- maps:to_list(Pending), barrel_p2p_time:time_left(At) =:= 0].
 
 %% A key of another node may move here.
-choose_step(Key, #{side := Side, members := Members}, Spec) ->
-    {_Status, Versions} = barrel_p2p_entity_map_entries:read(Spec, Key),
+choose_step(Key, Versions, #{side := Side, members := Members}, Spec) ->
     case {barrel_p2p_entity_map_lineage:plan_sweep(Versions, Side, Members), find_owner(Key, Spec)} of
         {tidy, _} -> tidy;
         {Step, {ok, _Partition}} -> Step;
@@ -254,5 +254,5 @@ expire(#state{spec = #{store := {map, Map}} = Spec} = State) ->
     Extra = barrel_p2p_entity_map_expiry:remove_expired(barrel_p2p_map_absence:needed_since(Map), Spec),
     Count = barrel_p2p_entity_map_expiry:count(Spec),
     %% an expiry reads all entries, so the step grows with their number
-    Limit = Count + max(?EXPIRY_GROWTH, Count div 32),
+    Limit = Count + max(?EXPIRY_GROWTH, Count div 16),
     State#state{expire_at = barrel_p2p_time:deadline(?EXPIRY_MS), expire_above = Limit, extra = Extra}.

@@ -291,13 +291,13 @@ a_return_to_a_read_state_is_a_loss() ->
 a_removal_spares_a_return_to_the_removed_state() ->
     MapKey = {a, fence({majority, 1})},
     write(a, {majority, 1}, locked),
-    {ok, locked, Read} = barrel_p2p_map_versions:get_stamped(states, MapKey),
+    #{MapKey := {locked, Read}} = barrel_p2p_map_versions:get_stamped(states, [MapKey]),
     [write(a, {majority, 1}, State) || State <- [open, locked]],
     ok = barrel_p2p_map_versions:remove_exact(states, [{MapKey, locked, Read}], #{}),
-    {ok, locked, Later} = barrel_p2p_map_versions:get_stamped(states, MapKey),
+    #{MapKey := {locked, Later}} = barrel_p2p_map_versions:get_stamped(states, [MapKey]),
     ?assert(Later > Read),
     ok = barrel_p2p_map_versions:remove_exact(states, [{MapKey, locked, Later}], #{}),
-    ?assertEqual(error, barrel_p2p_map_versions:get_stamped(states, MapKey)).
+    ?assertEqual(#{}, barrel_p2p_map_versions:get_stamped(states, [MapKey])).
 
 losses_under_one_fence_are_all_listed() ->
     write(a, {majority, 2}, kept),
