@@ -251,7 +251,8 @@ call(Name, Key, Request, Timeout) when
 %% @doc Queues a request for `handle_cast' on the node of the key. Exits like {@link call/4} if that
 %% is not possible within 30 s. A queued cast follows a move, and is lost if its node is killed.
 %% With confirmed reads, it stays queued until the store has confirmed the state. One that then crashes,
-%% meets a conflict, or cannot be saved for 30 s, is logged as an error and is not repeated.
+%% or cannot be saved for 30 s, is logged as an error and is not repeated. So is one that meets a conflict,
+%% except with the Ecto store: it then runs again, on the current state.
 -spec cast(name(), key(), Request :: term()) -> ok.
 cast(Name, Key, Request) ->
     _ = barrel_p2p_entity_server:begin_request(Name, Key),

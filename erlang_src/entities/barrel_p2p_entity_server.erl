@@ -323,7 +323,7 @@ handle_command({call, Depth, {Process, _} = From, {Caller, Arrived}, Request}, E
 handle_command({cast, Depth, Arrived, Request}, Entity, State) ->
     Confirmed = confirm(Entity#entity{requested_at = Arrived}),
     ok = update(Confirmed#entity{phase = in_request, depth = Depth, write = repeated}),
-    finish_request(noreply, handle_cast(Request, State));
+    finish_request(noreply, run_cast(Request, State));
 %% `handle_continue' has run, and may also have sent a message to this process.
 handle_command(initialized, _Entity, State) ->
     self() ! {?MODULE, started},
@@ -366,6 +366,20 @@ handle_command({stop, Reason}, #entity{backend = memory}, State) ->
 handle_command({stop, Reason}, Entity, State) ->
     ok = forward_replies(Entity),
     {stop, Reason, State}.
+
+%% Another node may write between the confirmation and the save. In the phase `waiting', the partition keeps the cast.
+run_cast(Request, State) ->
+    try
+        handle_cast(Request, State)
+    catch
+        exit:Exit:Stack ->
+            Entity = get(?MODULE),
+            case barrel_p2p_entity_store:has_saved_nothing(Entity#entity.backend, Exit) of
+                true -> update(Entity#entity{phase = waiting});
+                false -> ok
+            end,
+            erlang:raise(exit, Exit, Stack)
+    end.
 
 finish_request(Outcome, Result) ->
     ok = notify({done, Outcome}),

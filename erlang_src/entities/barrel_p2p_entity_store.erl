@@ -53,7 +53,7 @@
 %% Internal: run in the process of a key, and exit on a failure
 -export([load/2, save/5, delete/2, delete/3, confirm/4]).
 %% Internal
--export([admit/1, for_initial_state/1, unwrap_exit/1]).
+-export([admit/1, for_initial_state/1, unwrap_exit/1, has_saved_nothing/2]).
 
 -export_type([version/0]).
 
@@ -164,6 +164,15 @@ compare_loaded(Module, Other, _Dump, _Version) -> {error, find_cause({Module, lo
 -spec unwrap_exit(term()) -> term().
 unwrap_exit({shutdown, {?MODULE, Reason}}) -> Reason;
 unwrap_exit(Reason) -> Reason.
+
+%% @private Whether an exit is a conflict after which a request can run again. A store of this library exports
+%% `is_conflict_certain/0' if it never reports one for its own write. A driver that repeats statements may do that.
+-spec has_saved_nothing(memory | {module(), term()}, Exit :: term()) -> boolean().
+has_saved_nothing(memory, _Exit) ->
+    false;
+has_saved_nothing({Module, _Arg}, Exit) ->
+    IsConflict = lists:member(unwrap_exit(Exit), [{save_failed, conflict}, {delete_failed, conflict}]),
+    IsConflict andalso erlang:function_exported(Module, is_conflict_certain, 0) andalso Module:is_conflict_certain().
 
 %% @private Returns the backend for the next request, when that may begin. A store of this library exports
 %% `admit_request/1' if it could then refuse the save. `superseded': the request must go to another node.

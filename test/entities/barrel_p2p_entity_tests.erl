@@ -49,6 +49,7 @@ entities_test_() ->
         fun a_conflict_or_failed_save_loads_the_key_again/0,
         fun a_call_that_changes_nothing_fails_on_an_old_state/0,
         fun a_cast_runs_once_on_the_current_state/0,
+        fun a_cast_is_not_repeated_after_a_conflict_that_may_be_its_own_write/0,
         fun a_key_without_a_row_is_confirmed_before_it_deletes_itself/0,
         fun a_deletion_needs_no_confirmation/0,
         fun requests_that_wait_together_share_one_confirmation/0,
@@ -452,6 +453,13 @@ a_cast_runs_once_on_the_current_state() ->
     Try(fun(Items) -> Items -- [tea] end, [milk]),
     Try(fun(Items) -> [rum | Items] end, [rum, milk, tea]),
     ?assertMatch({[], #{failed_casts := 0}}, {received(cast_on), stats()}).
+
+a_cast_is_not_repeated_after_a_conflict_that_may_be_its_own_write() ->
+    Table = start_with_table(),
+    1 = call(a, add),
+    hook(save, fun(a, Count) -> ets:insert(Table, {a, make_ref(), Count}), default end),
+    ok = cast(a, add),
+    ?assertEqual(2, call(a, get)).
 
 %% The process has loaded the key for a call whose caller has given up.
 a_key_without_a_row_is_confirmed_before_it_deletes_itself() ->

@@ -165,6 +165,33 @@ defmodule BarrelP2P.EctoStoreTest do
     end
   end
 
+  test "a cast that another writer overtakes runs again on the current state", %{store: store} do
+    start_supervised!(Cart)
+    test = self()
+
+    for {key, finish, expected} <- [
+          {:saving, fn -> :ok end, [:milk, :rum, :tea]},
+          {:deleting, fn -> Cart.delete(:deleting) end, []}
+        ] do
+      :ok = Cart.add(key, :milk)
+
+      :ok =
+        Cart.cast(key, fn items ->
+          send(test, {:running, self(), items})
+          receive do: (:continue -> finish.())
+          items ++ [:tea]
+        end)
+
+      assert_receive {:running, first, [:milk]}
+      {:ok, version} = EctoStore.read_version(store, key)
+      {:ok, _} = EctoStore.save(store, key, [:milk, :rum], version)
+      send(first, :continue)
+      assert_receive {:running, second, [:milk, :rum]}
+      send(second, :continue)
+      assert Cart.attempt(key, :items) == expected
+    end
+  end
+
   test "a receipt that its writer has left expires after a day", %{store: store} do
     for hours <- [23, 25] do
       time = "int8send(extract(epoch FROM now())::bigint - #{hours} * 3600)"

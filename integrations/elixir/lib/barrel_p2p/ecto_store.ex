@@ -84,6 +84,11 @@ defmodule BarrelP2P.EctoStore do
   @spec is_explained(term()) :: true
   def is_explained(_reason), do: true
 
+  # So a cast that meets a conflict runs again, and is not lost.
+  @doc false
+  @spec is_conflict_certain() :: true
+  def is_conflict_certain, do: true
+
   defp write(table, key, change) do
     with {:ok, encoded} <- Key.encode(key, @max_key_bytes) do
       Writer.write(table, encoded, change)

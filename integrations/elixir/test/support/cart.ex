@@ -24,4 +24,7 @@ defmodule Cart do
   def handle_call({:add, item}, _from, items), do: {:reply, :ok, items ++ [item]}
   def handle_call({:remove, item}, _from, items), do: {:reply, :ok, items -- [item]}
   def handle_call(:items, _from, items), do: {:reply, items, items}
+
+  @impl true
+  def handle_cast(change, items), do: {:noreply, change.(items)}
 end
