@@ -31,7 +31,8 @@ probes() ->
 %% @doc Like {@link check_lists:list_servings/2}, for the counters.
 -spec list_servings([shop_lists:kind()], check_history:history()) -> [{shop_lists:name(), [served()]}].
 list_servings(Kinds, History) ->
-    [Group || {Name, _} = Group <- check_history:group_servings(Kinds, History), shop_counters:is_counter(Name)].
+    All = check_history:group_servings(Kinds, History),
+    [Group || {Name, _Served} = Group <- All, shop_counters:is_counter(Name)].
 
 %% @doc Returns the count that a callback leaves.
 -spec result_count(#serving{}) -> non_neg_integer().
@@ -66,7 +67,8 @@ judge_count({#serving{count = Count, ms = Ms}, Request} = Pair, Served) ->
     judge_excess(Count, lists:takewhile(fun(Other) -> Other < Pair end, Served), Ms, Request).
 
 judge_excess(Count, Earlier, Ms, #request{subject = {Kind, _Key}} = Request) ->
-    Possible = [Pair || {_, Increment} = Pair <- list_increments(Earlier), not check_database:is_refused(Increment)],
+    Increments = [Increment || {_Serving, Increment} <- list_increments(Earlier)],
+    Possible = [Increment || Increment <- Increments, not check_database:is_refused(Increment)],
     Details = (describe(Request))#{count => Count, increments => length(Possible)},
     verdict({Kind, counted_twice}, Count =< length(Possible), Ms, Details).
 
@@ -77,7 +79,8 @@ judge_reply({#serving{count = Count} = Serving, Request} = Pair, Served, History
     Earlier = lists:takewhile(fun(Other) -> Other < Pair end, list_binding(Kind, Served)),
     {Missed, Seen} = lists:partition(fun({Other, _}) -> result_count(Other) > Count end, Earlier),
     IsOwed = fun(Other) -> check_stores:must_see(to_write(Other, History), Serving, Request, History) end,
-    case lists:search(fun(Other) -> IsOwed(Other) andalso not may_yield(Other, Served, History) end, Missed) of
+    IsBinding = fun(Other) -> IsOwed(Other) andalso not may_yield(Other, Served, History) end,
+    case lists:search(IsBinding, Missed) of
         {value, {_, Cause}} ->
             [{{Kind, stale_count}, Began, (describe(Request))#{misses => describe(Cause)}}];
         false ->
@@ -108,9 +111,10 @@ may_yield(_Pair, _Served, _History) ->
 judge_check(Count, Served, #episode{read = Read} = Episode, History) ->
     [{_, First} | _] = Served,
     Earlier = [Pair || {#serving{ms = Ms}, _} = Pair <- Served, Ms < Read],
+    Increments = list_increments(list_acknowledged(Earlier)),
     Owed = [
         {Level, Pair}
-     || {#serving{count = Level}, #request{ended = Ended}} = Pair <- list_increments(list_acknowledged(Earlier)),
+     || {#serving{count = Level}, #request{ended = Ended}} = Pair <- Increments,
         Ended < Read,
         survives(Pair, Episode, History)
     ],
@@ -127,7 +131,8 @@ survives({_, #request{subject = {Kind, _}}} = Pair, #episode{read = Read}, Histo
 
 judge_level({Level, [{_, First} | _] = Increments}, Count, Served, Episode, History) ->
     #request{subject = {Kind, _Key}, began = Began} = First,
-    Details = #{level => Level, count => Count, increments => [describe(Request) || {_, Request} <- Increments]},
+    Requests = [describe(Request) || {_Serving, Request} <- Increments],
+    Details = #{level => Level, count => Count, increments => Requests},
     Lost = length(Increments) - count_above(Level, [Count]),
     case Lost > 0 andalso count_excused(Increments, Served, Episode, History) >= Lost of
         true ->
@@ -154,4 +159,5 @@ is_reported(Level, Lost, [{_, #request{subject = {map_entities, _}} = First} | _
     count_above(Level, Listed) >= Lost orelse check_conflicts:is_past_listing(First, Episode, History);
 is_reported(_Level, _Lost, [{#serving{ms = Ms}, _InMemory} | _], #episode{read = Read, to = To}, History) ->
     Since = lists:max([0 | [From || #episode{from = From} <- History#history.episodes, From =< Ms]]),
-    check_memory:had_outage(Ms, Read, History) orelse check_memory:is_logged(memory_entities, Since, To, History).
+    check_memory:had_outage(Ms, Read, History) orelse
+        check_memory:is_logged(memory_entities, Since, To, History).

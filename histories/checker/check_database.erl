@@ -18,6 +18,7 @@
 
 -import(check_history, [verdict/4]).
 
+-define(KIND, database_entities).
 %% A statement can run this long after its request has failed.
 -define(LATE_MS, 30000).
 %% `doctor' reports a failure for a minute.
@@ -25,27 +26,28 @@
 
 -spec probes() -> [check_history:kind()].
 probes() ->
-    [{database_entities, Problem} || Problem <- [refused_but_saved, conflict_without_rival]].
+    [{?KIND, Problem} || Problem <- [refused_but_saved, conflict_without_rival]].
 
 %% @doc Whether a request has ended with the promise that its callback has changed nothing.
 -spec is_refused(#request{}) -> boolean().
-is_refused(#request{subject = {database_entities, _Key}, result = {error, {Step, conflict}}}) ->
+is_refused(#request{subject = {?KIND, _Key}, result = {error, {Step, conflict}}}) ->
     Step =:= save_failed orelse Step =:= delete_failed;
 is_refused(#request{}) ->
     false.
 
 %% @doc Whether a request has failed in a way that only another writer can cause.
 -spec is_overtaken(#request{}, check_history:history()) -> boolean().
-is_overtaken(#request{subject = {database_entities, _}, result = {error, {_Step, unknown}}} = Request, History) ->
+is_overtaken(#request{subject = {?KIND, _}, result = {error, {_Step, unknown}}} = Request, History) ->
     #request{servings = Servings, began = Began, ended = Ended} = Request,
-    check_timeline:had([database_resends], [Host || #serving{host = Host} <- Servings], Began, Ended, History);
+    Hosts = [Host || #serving{host = Host} <- Servings],
+    check_timeline:had([database_resends], Hosts, Began, Ended, History);
 is_overtaken(Request, _History) ->
     is_refused(Request).
 
 %% @doc Whether the save of a cast can have ended with `unknown', after which it must not run again.
 -spec may_lose_cast({#serving{}, #request{}}, OfKey :: [{#serving{}, #request{}}], check_history:history()) ->
     boolean().
-may_lose_cast({#serving{host = Host, ms = Ms}, #request{subject = {database_entities, _}}}, OfKey, History) ->
+may_lose_cast({#serving{host = Host, ms = Ms}, #request{subject = {?KIND, _}}}, OfKey, History) ->
     Until = Ms + shop_driver:timeout_ms(),
     IsRival = fun({#serving{host = On, ms = At}, #request{ended = Ended}}) ->
         On =/= Host andalso At =< Until andalso max(At, Ended) + ?LATE_MS >= Ms andalso
@@ -63,8 +65,8 @@ may_conflict(Ms, #history{episodes = Episodes} = History) ->
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{episodes = Episodes} = History) ->
-    Lists = check_lists:list_servings([database_entities], History),
-    Counters = check_counters:list_servings([database_entities], History),
+    Lists = check_lists:list_servings([?KIND], History),
+    Counters = check_counters:list_servings([?KIND], History),
     Ends = lists:flatmap(fun check_lists:read_lists/1, Episodes),
     [
         [judge_refusals(Served, proplists:append_values(List, Ends)) || {List, Served} <- Lists],
@@ -76,14 +78,14 @@ verdicts(#history{episodes = Episodes} = History) ->
 judge_refusals(Served, AtChecks) ->
     Saved = maps:from_keys(AtChecks ++ [Id || {#serving{ids = Ids}, _} <- Served, Id <- Ids], true),
     [
-        verdict({database_entities, refused_but_saved}, not is_map_key(Id, Saved), Began, describe(Pair))
+        verdict({?KIND, refused_but_saved}, not is_map_key(Id, Saved), Began, describe(Pair))
      || {#serving{effect = append}, #request{id = Id, began = Began} = Request} = Pair <- Served,
         is_refused(Request)
     ].
 
 judge_conflicts(Served, History) ->
     [
-        verdict({database_entities, conflict_without_rival}, has_rival(Pair, Served, History), Ms, describe(Pair))
+        verdict({?KIND, conflict_without_rival}, has_rival(Pair, Served, History), Ms, describe(Pair))
      || {#serving{ms = Ms}, Request} = Pair <- Served, is_overtaken(Request, History)
     ].
 

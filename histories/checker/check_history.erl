@@ -70,7 +70,8 @@ probes() ->
 %% @doc Returns the optional software without which no seed reaches a probe.
 -spec needs(kind()) -> history_plan:software() | nothing.
 needs({Subject, Problem}) ->
-    case re:run(lists:concat([Subject, "/", Problem]), "raft|database|resend_statements|lose_replies", [{capture, first, list}]) of
+    Name = lists:concat([Subject, "/", Problem]),
+    case re:run(Name, "raft|database|resend_statements|lose_replies", [{capture, first, list}]) of
         {match, ["raft"]} -> ra;
         {match, _OfDatabase} -> elixir;
         nomatch -> nothing
@@ -183,7 +184,10 @@ group(Position, Tuples) ->
 %% @doc Returns the callbacks of each list and counter of these kinds, in the order in which they began.
 -spec group_servings([shop_lists:kind()], history()) -> [{shop_lists:name(), [{#serving{}, #request{}}]}].
 group_servings(Kinds, #history{requests = Requests}) ->
-    Served = [R || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)],
+    Served = [
+        R
+     || #request{subject = {Kind, _}, servings = [_ | _]} = R <- Requests, lists:member(Kind, Kinds)
+    ],
     [
         {Name, lists:sort([{Serving, Request} || Request <- OfName, Serving <- Request#request.servings])}
      || {Name, OfName} <- group(#request.subject, Served)

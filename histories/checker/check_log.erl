@@ -84,8 +84,9 @@ may_fail_saves(Text, Host, Ms, History) ->
             {false, true} -> database;
             {false, false} -> worker
         end,
+    IsConflict = Need =:= database andalso matches(Text, "conflict|unknown"),
     not check_duty:is_owed(Need, Host, Ms - ?REQUEST_MS, Ms, History) orelse
-        (Need =:= database andalso matches(Text, "conflict|unknown") andalso check_database:may_conflict(Ms, History)).
+        (IsConflict andalso check_database:may_conflict(Ms, History)).
 
 %% @doc Whether a loss can have come to light in this period. That may be long after its fault, when a
 %% stopped node returns, but not after the next check.

@@ -100,13 +100,14 @@ list_removals(Since, Writes) ->
     [Removal || #request{action = remove, began = Began} = Removal <- Writes, Began >= Since].
 
 is_forgotten(#request{host = Remover, began = Began} = Removal, #request{host = Writer} = Earlier, History) ->
-    Partings = [min(To, Began) || {From, To} <- check_spread:list_linked(Remover, Writer, History), From < Began],
+    Links = check_spread:list_linked(Remover, Writer, History),
+    Partings = [min(To, Began) || {From, To} <- Links, From < Began],
     Limit = lists:max([0 | Partings]) + ?WEEK_MS,
     Limit < History#history.ended andalso is_distant(Removal, Earlier, History) andalso
         not check_spread:has_arrived(to_write(Removal, History), Writer, Limit, History).
 
 follows_a_distant_write(#request{action = remove, began = Began} = Removal, Writes, History) ->
-    Values = [Write || #request{action = Action} = Write <- Writes, Action =/= remove, Write#request.ended < Began],
+    Values = [Write || #request{ended = Ended} = Write <- Writes, value(Write) =/= removed, Ended < Began],
     lists:any(fun(Earlier) -> is_distant(Removal, Earlier, History) end, Values);
 follows_a_distant_write(_Write, _Writes, _History) ->
     false.

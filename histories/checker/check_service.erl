@@ -30,12 +30,13 @@
 -spec probes() -> [check_history:kind()].
 probes() ->
     Lists = shop_lists:kinds(),
+    Spared = [map_entities, database_entities, memory_entities, ring, map],
     [
         {Feature, Problem}
      || Feature <- [map, jobs, reminders | Lists],
         Problem <- [fails_without_fault, fails_on_majority, late_reply]
     ] ++
-        [{Feature, fails_in_failover} || Feature <- [map_entities, database_entities, memory_entities, ring, map]] ++
+        [{Feature, fails_in_failover} || Feature <- Spared] ++
         [{Feature, fails_on_minority} || Feature <- [map, reminders | Lists -- [raft_entities, singleton]]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
@@ -69,7 +70,8 @@ judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, Hi
     IsInTime = Ended - Began =< Limit orelse may_be_busy(Request, History),
     MayTimeOut = Limit > ?CALL_MS andalso Request#request.result =:= {error, timeout},
     %% `check_database' demands the other writer
-    HasSucceeded = MayTimeOut orelse not has_failed(Request) orelse check_database:is_overtaken(Request, History),
+    HasSucceeded =
+        MayTimeOut orelse not has_failed(Request) orelse check_database:is_overtaken(Request, History),
     [
         verdict({Feature, Problem}, HasSucceeded, Began, Details),
         verdict({Feature, late_reply}, IsInTime, Began, Details)

@@ -7,7 +7,8 @@
 %%%
 %%% An update is confirmed by its reply, or by that of any request that has seen it. With Raft or a
 %%% database, each later request must see it, and no two orders take the same item. Only the side with most
-%%% Raft servers answers. With a map, each request on a node that {@link check_spread:must_see/4} the write must.
+%%% Raft servers answers. With a map, each request on a node that
+%%% {@link check_spread:must_see/4} the write must.
 -module(check_stores).
 
 %% API
@@ -229,7 +230,7 @@ judge_fate(Change, [{Episode, Ids} | Later], History) ->
             judge_store(Change, lost, Episode, History)
     end.
 
-judge_store(#change{request = #request{subject = {database_entities, _}} = Request}, Fate, _Episode, _History) ->
+judge_store(#change{request = #request{subject = {database_entities, _}} = Request}, Fate, _, _History) ->
     Details = check_history:describe(Request),
     verdict({database_entities, name_loss(Request)}, Fate =:= kept, Request#request.began, Details);
 judge_store(

@@ -267,7 +267,8 @@ steps(database_outage, _Host, Cluster) ->
     {[{cut_database, Hosts}, {wait, [pick([0.5, 5])]}, rush(Cluster)], [{heal_database, Hosts}]};
 steps(broken_connections, _Host, Cluster) ->
     Hosts = hosts(Cluster),
-    Rounds = [[{Verb, Hosts}, burst(Cluster), {wait, [5]}] || Verb <- shuffle([resend_statements, lose_replies])],
+    Verbs = shuffle([resend_statements, lose_replies]),
+    Rounds = [[{Verb, Hosts}, burst(Cluster), {wait, [5]}] || Verb <- Verbs],
     {Rounds, [{heal_database, Hosts}]};
 %% Both sides write while statements are repeated. One side then loses the database.
 steps(database_fault_in_cut, Host, Cluster) ->

@@ -12,7 +12,8 @@
 
 -export_type([table/0, statement/0, result/0]).
 
--opaque table() :: #{{Name :: binary() | receipt, Key :: binary()} => {State :: binary(), Version :: binary()}}.
+-opaque table() :: #{id() => {State :: binary(), Version :: binary()}}.
+-type id() :: {Name :: binary(), Key :: binary()} | {receipt, Version :: binary()}.
 -type statement() :: atom().
 -type result() :: {ok, Rows :: [[term()]]} | {error, unique_violation}.
 
@@ -50,7 +51,8 @@ statements() ->
             "WHERE name = $1 AND key = $2 AND version = $4 " ++ Receipt},
         {delete_receipt, "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND key = $1::uuid::text"},
         {expire_receipts,
-            "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND state < int8send(" ++ Now ++ " - 86400)"},
+            "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' "
+            "AND state < int8send(" ++ Now ++ " - 86400)"},
         %% the previous release
         {released_insert,
             "INSERT INTO barrel_p2p_entities (name, key, state) VALUES ($1, $2, $3) "
