@@ -124,6 +124,8 @@
     F(map_flush,              3) \
     F(map_pursue,             5) \
     F(map_stats,              2) \
+    F(map_absences,           2) \
+    F(map_note_dropped,       3) \
     /* one dist channel */       \
     F(dist_open,              3) \
     F(dist_reopen,            3) \

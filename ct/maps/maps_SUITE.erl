@@ -25,6 +25,7 @@
     a_restart_of_the_whole_cluster_keeps_all_values/1,
     removed_keys_stay_removed_and_do_not_count_as_entries/1,
     files_that_were_written_apart_for_longer_than_the_ttl_converge/1,
+    a_removal_waits_for_an_absent_member_or_its_return_is_reported/1,
     the_doctors_remedy_for_a_nearly_full_map_works/1,
     the_doctors_remedy_for_many_removals_works/1,
     a_full_disk_is_an_error_to_the_caller/1,
@@ -55,6 +56,7 @@ all() ->
         a_restart_of_the_whole_cluster_keeps_all_values,
         removed_keys_stay_removed_and_do_not_count_as_entries,
         files_that_were_written_apart_for_longer_than_the_ttl_converge,
+        a_removal_waits_for_an_absent_member_or_its_return_is_reported,
         the_doctors_remedy_for_a_nearly_full_map_works,
         the_doctors_remedy_for_many_removals_works,
         a_full_disk_is_an_error_to_the_caller,
@@ -365,6 +367,40 @@ files_that_were_written_apart_for_longer_than_the_ttl_converge(Config) ->
         end,
         Nodes
     ).
+
+%% Each node writes while the other is down. In the map `forced', 72 MB of further removals exceed the limit.
+a_removal_waits_for_an_absent_member_or_its_return_is_reported(Config) ->
+    Cluster = ?config(cluster, Config),
+    Options = #{persist => true, tombstone_ttl_ms => 200},
+    Maps = [held, forced],
+    [A, B] = start_cluster(Config, [a, b], #{env => [{replicated_maps, [{Map, Options} || Map <- Maps]}]}),
+    [ok = cluster:call(B, barrel_p2p_map, put, [Map, key, first, #{copies => 2}]) || Map <- Maps],
+    ok = cluster:stop(A, sigkill),
+    [ok = call(B, map_put, [Map, key, renewed]) || Map <- Maps],
+    ok = cluster:stop(B, sigkill),
+    A = cluster:restart(Cluster, A),
+    cluster:run(A, fun() ->
+        [ok = barrel_p2p_map:remove(Map, key) || Map <- Maps],
+        [ok = barrel_p2p_map:remove(forced, <<N:32, 0:480000>>, #{}) || N <- lists:seq(1, 1200)],
+        {ok, _} = barrel_p2p_map:new(unshared, Options),
+        ok = barrel_p2p_map:remove(unshared, key, #{})
+    end),
+    await_equal(A, fun() -> count_removals(unshared) end, 0),
+    ?assertEqual(1, cluster:run(A, fun() -> count_removals(held) end)),
+
+    B = cluster:restart(Cluster, B, #{env => [{contact_nodes, [A]}, {replicated_maps, [{Map, Options} || Map <- Maps]}]}),
+    await_all(B, held, []),
+    await_all(A, forced, [{key, renewed}]),
+    cluster:await_log(A, cluster:has_text(["a node has returned after their removals were forgotten"]), ?WAIT_MS),
+    Findings = fun() -> barrel_p2p_doctor_map_returns:findings(barrel_p2p_doctor_map_returns:facts()) end,
+    [#{id := map_removals_missed, level := error, details := Details}] = cluster:run(A, Findings),
+    ?assertEqual(#{map => forced, node => atom_to_binary(B), count => 1, keys => [<<"key">>]}, Details),
+    ok = call(A, map_remove, [forced, key]),
+    ?assertMatch([#{details := #{count := 0}}], cluster:run(A, Findings)),
+    await_equal(A, fun() -> lists:map(fun count_removals/1, Maps) end, [0, 0]).
+
+count_removals(Map) ->
+    maps:get(removals, maps:get(Map, barrel_p2p_map_stats:all())).
 
 %% 216 MB are 80 % of what a map may hold.
 the_doctors_remedy_for_a_nearly_full_map_works(Config) ->

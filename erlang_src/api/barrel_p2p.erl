@@ -676,7 +676,7 @@ new_map(Name) -> barrel_p2p_map:new(Name).
 %% full copy and may write to it. The last write wins. A map that is already open keeps its options.
 %%
 %% Options: `persist' stores the entries on this node's disk, `validator' rejects values, `prune_on_peer_down' hides
-%% values whose writer is not a live member, and `tombstone_ttl_ms' is how long a removal is remembered.
+%% values whose writer is not a live member, and `tombstone_ttl_ms' is the least time that a removal stays.
 %% See {@link barrel_p2p_map:new/2}.
 -spec new_map(barrel_p2p_map:name(), or_list(barrel_p2p_map:options())) ->
     {ok, pid()} | {error, invalid_map_name | term()}.

@@ -25,6 +25,7 @@
 %%% node     {refusals, Tag, List}      caller        the reply to gossip_refusals/2
 %%% node     {sync_lags, Tag, Lags}     caller        the reply to gossip_sync_lags/2
 %%% node     {map_stats, Tag, Maps}     caller        the reply to map_stats/2
+%%% node     {map_absences, Tag, Maps}  caller        the reply to map_absences/2
 %%% node     {identified, Tag, Result}  caller        the result of node_identify/4
 %%% node     {migrated, Tag, Result}    caller        the result of node_migrate/5
 %%% stream   {up, Peer}                 opener        dist_open/3 succeeded
@@ -142,6 +143,7 @@
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
 -export([map_erase/4, map_await_copies/6, map_load/3, map_flush/3]).
 -export([map_remove_exact/5, map_sort/4, map_stamp/4, map_marks/2, map_pursue/5, map_stats/2]).
+-export([map_absences/2, map_note_dropped/3]).
 %% One distribution channel
 -export([
     dist_open/3,
@@ -327,6 +329,7 @@
 }.
 -type map_opts() :: #{
     awaits_keepers := boolean(),
+    hold_removals := boolean(),
     persist := boolean(),
     prune_on_peer_down := boolean(),
     tombstone_ttl_ms := pos_integer()
@@ -389,7 +392,9 @@
     %% The entries on disk have now been read and reported.
     | {map_read, Map :: non_neg_integer()}
     %% Sent every second while the map is at a limit, and once afterwards.
-    | {map_limits, Map :: non_neg_integer(), [full | logs | clock_ahead | slow_sync | registry | removals]}
+    | {map_limits, Map :: non_neg_integer(), [
+        full | logs | clock_ahead | slow_sync | registry | removals | missed_removals
+    ]}
     %% Whether the store file is usable.
     | {disk, ok | {error, #{text := binary(), file := binary(), remedy := binary(), denied := read_only | permission | false}}}
     | {broadcast, Body :: binary()}
@@ -1034,6 +1039,17 @@ map_pursue(_Node, _Id, _Map, _Ticket, _Goal) -> not_loaded().
 %% `{barrel_p2p, Node, {map_stats, Tag, [{Map, barrel_p2p_map_stats:stats()}]}}'.
 -spec map_stats(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 map_stats(_Node, _Tag) -> not_loaded().
+
+%% @doc Requests what the other replicas of each map may lack. The caller receives
+%% `{barrel_p2p, Node, {map_absences, Tag, [{Map, NeededSinceMs, Returns}]}}'. Each return is
+%% `{Name, SinceMs, AtMs, Count, Keys}', as `barrel_p2p_map_absence' describes it.
+-spec map_absences(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
+map_absences(_Node, _Tag) -> not_loaded().
+
+%% @doc Records that values of a map which stood for removals were dropped, up to a time of writing.
+-spec map_note_dropped(node_handle(), Map :: non_neg_integer(), WallMs :: non_neg_integer()) ->
+    ok | {error, busy | closed}.
+map_note_dropped(_Node, _Map, _WallMs) -> not_loaded().
 
 %%%===================================================================
 %%% One distribution channel

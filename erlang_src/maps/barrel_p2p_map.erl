@@ -55,18 +55,21 @@
     prune_on_peer_down => boolean(),
     persist => boolean(),
     internal => true,
+    hold_removals => false,
     scan_ms => term()
 }.
 %% The options of a map.
 %% <ul>
 %% <li>`validator' is called for every value. Any result but `true', or an exception, rejects the
 %% value.</li>
-%% <li>`tombstone_ttl_ms': how long a removal is remembered. Use the same value on all nodes.</li>
+%% <li>`tombstone_ttl_ms': the least time for which a removal is remembered. It stays for up to a week
+%% while a member may lack it. Use the same value on all nodes.</li>
 %% <li>`prune_on_peer_down' hides, on this node, the values whose writer is not a live member.</li>
 %% <li>`persist' stores the entries on the disk of this node. Readers and subscribers can see a value
 %% just before it is durable.</li>
 %% <li>`internal' is not for applications: the library has opened the map, and reports its disk
 %% errors.</li>
+%% <li>`hold_removals' is not for applications either: removals stay only for `tombstone_ttl_ms'.</li>
 %% <li>`scan_ms' is from the published 0.1 API, and is ignored.</li>
 %% </ul>
 

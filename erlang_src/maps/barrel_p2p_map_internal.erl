@@ -7,13 +7,19 @@
 -module(barrel_p2p_map_internal).
 
 %% API
--export([open/1, to_result/1, mark_used/1, was_used/1, dir/0, store_dir/0]).
+-export([open/1, open/2, to_result/1, mark_used/1, was_used/1, dir/0, store_dir/0]).
 
 %% @doc Opens a map, and waits until it has the entries of its file and of a first sync. If this node has no file, the
 %% map works in memory, so that the node still serves the entries of the others.
 -spec open(barrel_p2p_map:name()) -> {ok, pid()} | {error, term()}.
 open(Name) ->
-    case barrel_p2p_map_sup:keep_map(Name, barrel_p2p_map_settings:with_defaults(#{persist => true, internal => true})) of
+    open(Name, #{}).
+
+%% @doc Like {@link open/1}, with further options.
+-spec open(barrel_p2p_map:name(), barrel_p2p_map:options()) -> {ok, pid()} | {error, term()}.
+open(Name, Further) ->
+    Options = barrel_p2p_map_settings:with_defaults(Further#{persist => true, internal => true}),
+    case barrel_p2p_map_sup:keep_map(Name, Options) of
         {ok, Pid} ->
             _ = barrel_p2p_map_server:await_open(Pid),
             _ = barrel_p2p_map:await_writable(Name),

@@ -12,7 +12,8 @@
 
 -export_type([incident/0]).
 
--type incident() :: removals | writes_full | writes_busy | silent | source_awaited | source_lost.
+-type incident() ::
+    removals | missed_removals | writes_full | writes_busy | silent | source_awaited | source_lost.
 
 %% The least interval between two log entries about the same subject.
 -define(LOG_INTERVAL_MS, 60000).
@@ -20,10 +21,10 @@
 -define(RECENT_MS, 300000).
 
 %% @doc Applies a report of the gossip node, and logs what is new.
--spec update(barrel_p2p_map_sup:label(), [barrel_p2p_map:limit() | removals]) -> ok.
+-spec update(barrel_p2p_map_sup:label(), [barrel_p2p_map:limit() | removals | missed_removals]) -> ok.
 update(Name, Reported) ->
     lists:foreach(fun(Subject) -> report(Name, Subject) end, Reported -- current(Name)),
-    barrel_p2p_map_sup:set_note(Name, limits, lists:delete(removals, Reported)).
+    barrel_p2p_map_sup:set_note(Name, limits, Reported -- [removals, missed_removals]).
 
 %% @doc Returns the limits that a map is at.
 -spec current(barrel_p2p_map_sup:label()) -> [barrel_p2p_map:limit()].
@@ -81,6 +82,9 @@ explain(removals) ->
     {warning, "has forgotten removals before tombstone_ttl_ms, because it had too many",
         "divide the keys among several maps, or use a shorter tombstone_ttl_ms on all nodes; a"
         " node that is cut off now can bring removed keys back"};
+explain(missed_removals) ->
+    {error, "may show removed keys, because a node has returned after their removals were forgotten",
+        "run barrel_p2p doctor on this node, which names that node and the keys to check"};
 explain(writes_full) ->
     {warning, "has refused writes with {error, full}",
         "remove entries, or divide them among several maps; if removals are refused, make the file"

@@ -258,7 +258,10 @@ open(#state{closing = true} = State) ->
     State;
 open(#state{map = #map{name = Name, id = Map, options = Options}, epoch = Last} = State) ->
     Given = maps:with([persist, prune_on_peer_down, tombstone_ttl_ms], Options),
-    Native = Given#{awaits_keepers => barrel_p2p_map_unfetched:awaits_keepers(Name)},
+    Native = Given#{
+        awaits_keepers => barrel_p2p_map_unfetched:awaits_keepers(Name),
+        hold_removals => maps:get(hold_removals, Options, true)
+    },
     Epoch = Last + 1,
     ok = barrel_p2p_gossip:follow(Map),
     request(

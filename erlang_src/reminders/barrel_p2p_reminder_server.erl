@@ -401,7 +401,8 @@ open_map(State) ->
 
 open_lasting_map(Map) ->
     case barrel_p2p_lasting_dir:check() of
-        ok -> barrel_p2p_map_internal:open(Map);
+        %% Each finished job is a removal, and a job may run again.
+        ok -> barrel_p2p_map_internal:open(Map, #{hold_removals => false});
         {error, _} = Error -> Error
     end.
 

@@ -59,6 +59,7 @@ subjects() ->
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_map_limits,
+        barrel_p2p_doctor_map_returns,
         barrel_p2p_doctor_terms,
         barrel_p2p_doctor_names,
         barrel_p2p_doctor_groups,

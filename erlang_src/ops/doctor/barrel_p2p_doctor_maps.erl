@@ -113,8 +113,9 @@ removals(Name, #{removals := Removals, max_removals := Max, removal_bytes := Byt
                         "the map ~tw remembers ~b removals, ~b % of its limit; beyond it the oldest are forgotten early",
                         [Name, Removals, Used]
                     ),
-                    "nothing, while no node is cut off for long; otherwise give the map a shorter tombstone_ttl_ms on all nodes"
-                    " and start them again, one after the other",
+                    "removals stay for up to a week while a member is away: bring it back, or run barrel_p2p forget"
+                    " if it is listed as unreachable and gone for good. If none was away in that week, give the map"
+                    " a shorter tombstone_ttl_ms on all nodes and start them again, one after the other",
                     maps:put(map, Name, Stats)
                 )
             ]

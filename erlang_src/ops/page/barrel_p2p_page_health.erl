@@ -98,6 +98,8 @@ summarize(queue_cron_replaced, #{queue := Queue, reminders := Count}) ->
     {"~b cron jobs of the queue ~ts were replaced by their next time", [Count, Queue]};
 summarize(map_entries_damaged, #{map := Map}) ->
     {"the disk has damaged entries of the map ~0tp", [Map]};
+summarize(map_removals_missed, #{map := Map}) ->
+    {"a node has returned after the map ~0tp had forgotten removals that it missed", [Map]};
 summarize(queue_job_deaths, #{queue := Queue, reminders := Count}) ->
     {"~b jobs of the queue ~ts are set aside, because VMs died while they ran", [Count, Queue]};
 summarize(reminders_overdue, #{owner := Owner, overdue_s := Seconds}) ->
@@ -120,6 +122,7 @@ table(path_faults) -> links;
 table(map_file) -> maps;
 table(maps) -> maps;
 table(map_limits) -> maps;
+table(map_returns) -> maps;
 table(names) -> services;
 table(groups) -> groups;
 table(leaders) -> leaders;

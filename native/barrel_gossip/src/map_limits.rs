@@ -16,6 +16,8 @@ pub enum MapLimit {
     Registry,
     /// Removals were forgotten early since the last check.
     Removals,
+    /// Since the last check, a replica has returned that has missed removals.
+    MissedRemovals,
 }
 
 /// The result of the last check of each map.
@@ -26,6 +28,7 @@ pub(super) struct LimitWatch(BTreeMap<Topic, Checked>);
 struct Checked {
     had_limits: bool,
     shed: u64,
+    returns: u64,
 }
 
 impl LimitWatch {
@@ -33,9 +36,11 @@ impl LimitWatch {
     /// repeats the announcements that have failed.
     pub(super) fn check(&mut self, node: &mut Node, now: Now) -> Vec<Notification> {
         self.0.retain(|map, _| node.map(*map).is_some());
-        let maps = node.maps().map(|(map, store)| (map, store.stats().shed));
+        let maps = node
+            .maps()
+            .map(|(map, store)| (map, store.stats().shed, store.absences().return_count()));
         let mut notifications = Vec::new();
-        for (map, shed) in maps.collect::<Vec<_>>() {
+        for (map, shed, returns) in maps.collect::<Vec<_>>() {
             let last = self.0.entry(map).or_default();
             let mut limits = Vec::from_iter(node.map_limit(now, map).map(MapLimit::Refused));
             if !node.announce_map(now, map) {
@@ -44,11 +49,18 @@ impl LimitWatch {
             if shed > last.shed {
                 limits.push(MapLimit::Removals);
             }
+            if returns > last.returns {
+                limits.push(MapLimit::MissedRemovals);
+            }
             let had_limits = !limits.is_empty();
             if had_limits || last.had_limits {
                 notifications.push(Notification::MapLimits { map, limits });
             }
-            *last = Checked { had_limits, shed };
+            *last = Checked {
+                had_limits,
+                shed,
+                returns,
+            };
         }
         notifications
     }

@@ -107,6 +107,7 @@ fn map_limit(env: Env<'_>, limit: MapLimit) -> Atom {
         MapLimit::Refused(Limit::SlowReset) => "slow_sync",
         MapLimit::Registry => "registry",
         MapLimit::Removals => "removals",
+        MapLimit::MissedRemovals => "missed_removals",
     };
     atom(env, name)
 }

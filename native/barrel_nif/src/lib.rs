@@ -10,6 +10,7 @@
 //! * A channel, stream or endpoint closes when a process that owns its handle exits.
 //! * All `unsafe` code is in `raw`.
 
+mod absences;
 mod addresses;
 #[cfg(target_os = "linux")]
 mod allocator;

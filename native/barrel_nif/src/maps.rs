@@ -45,10 +45,16 @@ fn map_open<'a>(
     opts: Term<'a>,
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
+    let holds_removals = field(opts, signal::atom(env, "hold_removals"))?;
     let config = MapConfig {
         persist: field(opts, atoms::persist())?,
         prune_on_peer_down: field(opts, atoms::prune_on_peer_down())?,
         horizon: millis(opts, atoms::tombstone_ttl_ms())?,
+        max_hold: if holds_removals {
+            MapConfig::WEEK
+        } else {
+            Duration::ZERO
+        },
         awaits_keepers: field(opts, signal::atom(env, "awaits_keepers"))?,
         ..MapConfig::default()
     };

@@ -32,6 +32,7 @@
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
 //! `sync/goal.rs` syncs a map on request, and `sync/sources.rs` decides when a first sync has ended.
 //! `sync/keepers.rs` finds the members whose entries a starting node needs.
+//! `sync/absences.rs` finds out which replicas may lack removals.
 //!
 //! # Terms
 //!
@@ -41,6 +42,7 @@
 //! - *sparse map*: a map that some member does not keep, and to one of whose replicas this node has
 //!   no lasting link.
 
+mod absences;
 mod backlog;
 mod comparison;
 mod digest;
@@ -74,6 +76,7 @@ use crate::stores::{Sources, Stores};
 use crate::topic::Topic;
 use crate::wire::Piece;
 use crate::{NodeId, Now};
+use absences::Confirmations;
 use divergence::Divergences;
 use goal::Partners;
 use periodic::RandomMembers;
@@ -97,6 +100,7 @@ pub(crate) struct Syncs {
     backlog: Backlog,
     divergences: Divergences,
     partners: Partners,
+    confirmations: Confirmations,
     sources: BTreeMap<Topic, Sources>,
     /// The peers to which this node has sent wants on their current link.
     asked: BTreeSet<NodeId>,
@@ -213,6 +217,7 @@ impl Syncs {
         self.backlog = Backlog::default();
         self.divergences = Divergences::default();
         self.partners = Partners::default();
+        self.confirmations = Confirmations::default();
         self.sources.clear();
         self.sparse = SparseMaps::default();
         self.ungreeted.clear();

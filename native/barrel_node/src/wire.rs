@@ -22,6 +22,7 @@
 //! 129 ends      the address of the sender's end of the link and of the receiver's, each with a
 //!               length varint
 //! 130 clocks    answer u8, the sender's time u64 and its wall clock u64, in ms since 1970
+//! 131 absences  wire/absences.rs
 //!
 //! 1 greeting    "bp2p", oldest version u16, newest version u16, features u64,
 //!               length varint + record, and what newer versions add
@@ -34,13 +35,15 @@
 //! input. Encoding asserts the limits that decoding checks.
 
 use barrel_ormap::Hlc;
+use barrel_ormap::map::Absence;
 use bytes::Bytes;
 
 use crate::NodeId;
-use crate::topic::MessageId;
+use crate::topic::{MessageId, Topic};
 use reader::{Malformed, Read, Reader};
 use writer::Writer;
 
+mod absences;
 mod bundle;
 mod copies;
 mod ids;
@@ -143,6 +146,8 @@ pub(crate) enum Frame {
         answer: bool,
         clocks: Clocks,
     },
+    /// The replicas of a map that are away.
+    Absences(Topic, Vec<(NodeId, Absence)>),
     /// An unknown kind that may be ignored.
     Optional,
 }
@@ -181,6 +186,7 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
             out.u8(130).bool(*answer);
             out.u64(clocks.time_ms).u64(clocks.wall_ms);
         }
+        Frame::Absences(map, absences) => absences::write(&mut out, *map, absences),
         Frame::Optional => {
             out.u8(u8::MAX);
         }
@@ -224,7 +230,8 @@ pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
                 wall_ms: from.u64()?,
             },
         },
-        131.. => return Ok(Frame::Optional),
+        absences::KIND => absences::read(&mut from)?,
+        132.. => return Ok(Frame::Optional),
         _ => return Err(Malformed),
     };
     from.end()?;
@@ -301,7 +308,7 @@ mod tests {
 
     #[test]
     fn unknown_optional_kinds_are_accepted() {
-        for kind in 131..=u8::MAX {
+        for kind in 132..=u8::MAX {
             assert_eq!(
                 decode(Bytes::from(vec![kind, 1, 2, 3])),
                 Ok(Frame::Optional)

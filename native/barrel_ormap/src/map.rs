@@ -4,7 +4,7 @@
 //!
 //! All replicas end with the latest write or removal of each key, however often nodes restart or are
 //! replaced. A removed key can return only through a replica that was out of touch for longer than
-//! removals are remembered. This holds for writes that reached a surviving node or disk.
+//! removals are held for it. This holds for writes that reached a surviving node or disk.
 //!
 //! # The model
 //!
@@ -41,7 +41,8 @@
 //!
 //! A removal must be remembered, or a replica that missed it would bring the value back. It is
 //! kept until it is [`Config::horizon`] old, even if its key has a later value by then, and at least
-//! until the value that it removed has been applied here. Its age is sent and stored with it. Then it
+//! until the value that it removed has been applied here. Up to an age of [`Config::max_hold`] it also
+//! stays while another replica may lack it ([`Absences`]). Its age is sent and stored with it. Then it
 //! is *collected*, and the log records the last operation whose removal it has lost.
 //!
 //! A replica that lacks that operation cannot simply apply the rest of the log. It needs a
@@ -49,7 +50,7 @@
 //! the other values, and only then continues. Its own new writes stay, because the peer has not
 //! applied them.
 //!
-//! So even after a horizon out of touch, a removed value reappears only in three cases:
+//! So even if a replica has missed a collected removal, the value reappears only in three cases:
 //!
 //! - The value was written concurrently with the removal, has a lower stamp, and arrives after
 //!   the removal was collected. A replica that still has the removal then writes it again.
@@ -66,11 +67,13 @@
 //! - *row*: a log of a map without live entries, in packed form.
 //! - *span*: a range of log names.
 //! - *page*: one message that describes the logs of some spans.
-//! - *horizon*: how long a map remembers a removal.
+//! - *horizon*: the least time for which a map remembers a removal.
+//! - *hold*: keeping a removal past the horizon, because another replica may lack it.
 //! - *reset*: catching up with a peer that has forgotten a removal.
 //! - *floor*: the incarnation up to which a peer with gossip version 1 or 2 has closed the logs of
 //!   a writer.
 
+mod absences;
 mod answer;
 mod apply;
 mod check;
@@ -81,6 +84,7 @@ mod delta;
 mod entry;
 mod epoch;
 mod expiry;
+mod holding;
 mod index;
 mod limits;
 mod log;
@@ -114,6 +118,7 @@ use crate::pair::Pair;
 
 use entry::Entry;
 
+pub use absences::{Absence, Absences, MAX_ABSENCES, Return};
 pub use apply::{Applied, ApplyError};
 pub use compare::{Comparison, Difference};
 pub use config::Config;
@@ -193,6 +198,10 @@ pub struct LwwMap {
     index: index::Index,
     removals: removals::Removals,
 
+    // The other replicas. Their records are on the disk once the map has a log.
+    absences: Absences,
+    are_absences_stored: bool,
+
     // Syncs with peers.
     epoch: epoch::Epoch,
     resets: reset::Resets,
@@ -230,7 +239,9 @@ impl LwwMap {
             own: own::OwnLog::new(LogName::new(me, inc), written),
             logs: logs::Logs::new(config.audit_key),
             index: index::Index::default(),
-            removals: removals::Removals::new(config.retention()),
+            removals: removals::Removals::new(config.retention(), config.max_hold),
+            absences: Absences::new(&config),
+            are_absences_stored: false,
             epoch: epoch::Epoch::new(config.retention(), 0),
             resets: reset::Resets::default(),
             repairs: sync::Repairs::default(),
@@ -445,6 +456,7 @@ impl LwwMap {
     fn finish_update(&mut self) {
         self.shed_removals();
         self.logs.refresh();
+        self.follow_absences();
         if self.epoch.take_change() {
             self.unsaved.insert(RecordId::Map);
         }

@@ -5,8 +5,8 @@
 use barrel_hyparview::{Component, DisconnectReason, Message as Overlay, Priority};
 use barrel_members::{Claim, Message as Liveness, Status};
 use barrel_ormap::map::{
-    Ages, Birth, Collected, LogName, Page, Part, Question, Record as Persisted, RecordId, Row,
-    Span, Step, Uptime,
+    Absence, Ages, Birth, Collected, LogName, Page, Part, Question, Record as Persisted, RecordId,
+    Row, Span, Step, Uptime,
 };
 use barrel_ormap::{
     Add, Coverage, Delta, Hlc, LiveSet, MapDelta, Pair, RangeSet, Removal, Removes, Summary, Sweep,
@@ -65,6 +65,12 @@ pub fn samples() -> Samples {
     }
 }
 
+const ABSENCE: Absence = Absence {
+    since_ms: 1_700_000_000_000,
+    until_ms: 1_700_604_800_000,
+    has_missed: false,
+};
+
 fn frames() -> Vec<Frame> {
     let greeting = Greeting {
         versions: (1, 2),
@@ -80,6 +86,7 @@ fn frames() -> Vec<Frame> {
         wall_ms: 1_700_003_600_000,
     };
     frames.extend([false, true].map(|answer| Frame::Clocks { answer, clocks }));
+    frames.push(Frame::Absences(MAP, vec![(NodeId([7; 16]), ABSENCE)]));
     frames.extend([false, true].map(|answer| Frame::Digest { answer, digest: 7 }));
     frames.extend(overlay().into_iter().map(|msg| {
         let records = vec![record_of(Peer::Outsider).bytes().clone()];
@@ -453,6 +460,10 @@ fn persisted() -> Vec<(Vec<u8>, Vec<u8>)> {
                 seq: 2,
                 uptime_ms: 5,
             }]),
+        ),
+        (
+            RecordId::Replica(NodeId([7; 16])),
+            Persisted::Replica(ABSENCE),
         ),
         (
             RecordId::Uptime,

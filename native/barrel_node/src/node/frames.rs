@@ -77,6 +77,9 @@ impl Node {
                     up.is_direct = up.ends == Some((ours, theirs));
                 }
             }
+            Frame::Absences(map, absences) => {
+                self.with_syncs(now, |syncs, cx| syncs.handle_absences(cx, map, absences));
+            }
             Frame::Optional => {}
         }
     }

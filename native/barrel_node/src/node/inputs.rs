@@ -303,6 +303,9 @@ impl Node {
     fn on_link_gone(&mut self, now: Now, link: Link, reason: LinkDown) {
         if let Some(peer) = self.links.on_down(link) {
             self.syncs.drop_peer(peer);
+            for store in self.stores.maps.values_mut() {
+                store.update_absences(|absences| absences.handle_link_lost(peer));
+            }
             self.overlay.handle_link_down(now.mono, peer, link, reason);
             self.members
                 .handle_link_lost(now.mono, peer, reason == LinkDown::Failed);

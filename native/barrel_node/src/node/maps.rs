@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use barrel_members::{Claim, Status};
 use barrel_ormap::LwwMap;
 use barrel_ormap::hlc::Clock;
 use barrel_ormap::map::{self, PutError};
@@ -114,6 +115,7 @@ impl Node {
             .collect();
         for peer in &others {
             self.stores.follow_presence(*peer);
+            self.with_syncs(now, |syncs, cx| syncs.track_replica(cx, map, *peer));
             self.start_sync(now, *peer, map);
         }
         // There is no other replica, and no first sync is pending that could reveal one.
@@ -325,6 +327,28 @@ impl Node {
         let count = stores.map(LwwMap::give_up_damaged).sum();
         self.pump(now);
         count
+    }
+
+    /// Stops holding removals for a member whose incarnation has ended, if it has left or was
+    /// forgotten. A restart and the expiry of a record make no such claim.
+    pub(super) fn release_removals(&mut self, now: Now, member: NodeId) {
+        let is_leave =
+            |claim: Claim<NodeId>| (claim.member, claim.status) == (member, Status::Left);
+        if !self.stores.maps.is_empty() && self.members.exceptions().any(is_leave) {
+            for store in self.stores.maps.values_mut() {
+                store.update_absences(|absences| absences.handle_departed(now, member));
+            }
+        }
+    }
+
+    /// Records that the application has dropped values of a map that stood for removals. The newest
+    /// was written at `stamp_ms`. The return of a replica that may lack them is then reported.
+    pub fn map_note_dropped(&mut self, now: Now, map: Topic, stamp_ms: u64) {
+        if let Some(store) = self.stores.maps.get_mut(&map) {
+            let age = Duration::from_millis(now.wall_ms.saturating_sub(stamp_ms));
+            let arrival = now.mono.saturating_sub(age);
+            store.update_absences(|absences| absences.handle_dropped(arrival, stamp_ms));
+        }
     }
 
     /// Returns an open map.

@@ -192,6 +192,7 @@ impl Node {
                     self.overlay.handle_left(now.mono, member);
                 }
                 self.stores.depart(now, member, incarnation, left);
+                self.release_removals(now, member);
                 self.emit_member_removed(member, name);
             }
             MembersOutput::Reconsider(member) => {
@@ -324,6 +325,13 @@ impl Node {
             StoreOutput::NewReplica { map, replica } => {
                 self.with_syncs(now, |syncs, cx| syncs.handle_new_replica(cx, map, replica))
             }
+            StoreOutput::LostReplica {
+                map,
+                replica,
+                cause,
+            } => self.with_syncs(now, |syncs, cx| {
+                syncs.handle_lost_replica(cx, map, replica, cause)
+            }),
             StoreOutput::Clash(theirs) => {
                 // No signature covers this incarnation, so it is bounded like one in a claim.
                 if theirs.saturating_sub(self.members.incarnation()) <= MAX_JUMP {

@@ -2,7 +2,7 @@
 
 //! Turns the changes of the stores into events, and into inputs for the other parts.
 
-use barrel_ormap::{Hlc, LwwMap, Pair};
+use barrel_ormap::{Hlc, LwwMap, Pair, RemovalCause};
 
 use super::Stores;
 use super::replicas::RegistryChange;
@@ -22,6 +22,12 @@ pub(crate) enum StoreOutput {
     Clash(u64),
     /// A node has announced that it replicates a map.
     NewReplica { map: Topic, replica: NodeId },
+    /// The announcement of a replica is gone.
+    LostReplica {
+        map: Topic,
+        replica: NodeId,
+        cause: RemovalCause,
+    },
 }
 
 impl Stores {
@@ -95,6 +101,17 @@ impl Stores {
                 RegistryChange::Service => return Some(StoreOutput::Event(event)),
                 RegistryChange::NewReplica { map, replica } => {
                     return Some(StoreOutput::NewReplica { map, replica });
+                }
+                RegistryChange::LostReplica {
+                    map,
+                    replica,
+                    cause,
+                } => {
+                    return Some(StoreOutput::LostReplica {
+                        map,
+                        replica,
+                        cause,
+                    });
                 }
                 RegistryChange::Nothing => {}
             }

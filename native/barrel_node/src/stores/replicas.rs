@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use barrel_ormap::{Hlc, Pair};
+use barrel_ormap::{Hlc, Pair, RemovalCause};
 
 use crate::NodeId;
 use crate::event::Event;
@@ -31,6 +31,12 @@ pub(crate) enum RegistryChange {
     Service,
     /// A node has announced that it replicates a map.
     NewReplica { map: Topic, replica: NodeId },
+    /// The announcement of a replica is gone.
+    LostReplica {
+        map: Topic,
+        replica: NodeId,
+        cause: RemovalCause,
+    },
     /// It concerns a reserved key and needs no further action.
     Nothing,
 }
@@ -39,8 +45,8 @@ impl Replicas {
     /// Classifies a registry event, and updates the replicas if it concerns a map.
     pub(crate) fn on_event(&mut self, event: &Event, stamp: Hlc) -> RegistryChange {
         match event {
-            Event::ServiceUp { origin, pair } => self.update(*origin, pair, Some(stamp)),
-            Event::ServiceDown { origin, pair, .. } => self.update(*origin, pair, None),
+            Event::ServiceUp { origin, pair } => self.update(*origin, pair, Ok(stamp)),
+            Event::ServiceDown { origin, pair, gone } => self.update(*origin, pair, Err(*gone)),
             Event::ServicesReset => {
                 *self = Self::default();
                 RegistryChange::Service
@@ -49,7 +55,12 @@ impl Replicas {
         }
     }
 
-    fn update(&mut self, origin: NodeId, pair: &Pair, opened_at: Option<Hlc>) -> RegistryChange {
+    fn update(
+        &mut self,
+        origin: NodeId,
+        pair: &Pair,
+        opened_at: Result<Hlc, RemovalCause>,
+    ) -> RegistryChange {
         let Some((&RESERVED, name)) = pair.key().split_first() else {
             return RegistryChange::Service;
         };
@@ -58,7 +69,7 @@ impl Replicas {
         };
         let map = Topic(u64::from_be_bytes(name));
         let replicas = self.by_map.entry(map).or_default();
-        if let Some(stamp) = opened_at
+        if let Ok(stamp) = opened_at
             && replicas.insert(origin, (stamp, pair.clone())).is_none()
         {
             return RegistryChange::NewReplica {
@@ -66,13 +77,20 @@ impl Replicas {
                 replica: origin,
             };
         }
-        if opened_at.is_none() {
+        if opened_at.is_err() {
             replicas.remove(&origin);
         }
         if replicas.is_empty() {
             self.by_map.remove(&map);
         }
-        RegistryChange::Nothing
+        match opened_at {
+            Err(cause) => RegistryChange::LostReplica {
+                map,
+                replica: origin,
+                cause,
+            },
+            Ok(_) => RegistryChange::Nothing,
+        }
     }
 
     /// The replicas of a map, ordered by id.

@@ -197,7 +197,7 @@ impl Syncs {
     }
 
     /// The room that the sync messages among the outputs will take in a peer's queue.
-    fn pending_bytes(&self, peer: NodeId) -> usize {
+    pub(super) fn pending_bytes(&self, peer: NodeId) -> usize {
         let size = |output: &SyncOutput| match output {
             SyncOutput::Send(to, Class::Repair, frame) if *to == peer => {
                 frame.len() + FRAME_OVERHEAD

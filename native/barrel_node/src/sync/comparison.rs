@@ -183,6 +183,7 @@ impl Syncs {
     }
 
     fn finish_comparison(&mut self, cx: &mut Context, map: Topic, found: Comparison) {
+        self.confirm_by_comparison(cx, map, &found);
         let Some(store) = cx.stores.maps.get_mut(&map) else {
             return;
         };

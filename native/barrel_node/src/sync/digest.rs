@@ -77,8 +77,10 @@ impl Syncs {
             );
         }
         for topic in topics {
+            self.send_absences(cx, topic, peer);
             if digest == theirs {
                 cx.set_time(topic);
+                cx.confirm_replica(topic, peer, cx.now.mono);
                 self.on_equal_root(cx, peer, topic);
             } else if is_answer {
                 self.start_sync(cx, peer, topic);

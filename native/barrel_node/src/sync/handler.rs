@@ -17,6 +17,7 @@ use crate::wire::{self, Frame, MAX_CLAIMS, MAX_SUMMARIES, Piece, SyncMessage};
 impl Syncs {
     pub(crate) fn handle_message(&mut self, cx: &mut Context, peer: NodeId, msg: SyncMessage) {
         cx.set_time(msg.topic());
+        self.send_absences(cx, msg.topic(), peer);
         match msg {
             SyncMessage::Root { topic, root } => {
                 self.on_root(cx, peer, topic, root);
@@ -27,6 +28,7 @@ impl Syncs {
             }
             SyncMessage::Equal { topic } => {
                 self.partners.on_equal(topic, peer);
+                self.confirm_by_answer(cx, topic, peer);
                 self.rounds.end(peer, topic);
                 self.on_equal_root(cx, peer, topic);
                 self.report_round_end(peer, topic, false);
@@ -164,6 +166,7 @@ impl Syncs {
             None if topic.is_map() => self.send_sync(cx, peer, SyncMessage::Done { topic }),
             None => self.send_sync(cx, peer, SyncMessage::Equal { topic }),
             Some(ours) if ours == theirs => {
+                cx.confirm_replica(topic, peer, cx.now.mono);
                 self.on_equal_root(cx, peer, topic);
                 self.send_sync(cx, peer, SyncMessage::Equal { topic });
                 self.report_round_end(peer, topic, false);

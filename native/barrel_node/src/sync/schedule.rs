@@ -57,6 +57,7 @@ impl Syncs {
             self.catch_up_at(links),
             self.divergences.retry_at(),
             self.sparse.poll_timeout(),
+            self.confirmations.review_at,
         ];
         others
             .into_iter()
@@ -68,6 +69,7 @@ impl Syncs {
     /// it was opened before the join.
     pub(crate) fn handle_new_replica(&mut self, cx: &mut Context, map: Topic, replica: NodeId) {
         self.sparse.handle_new_replica(cx.now.mono, map);
+        self.track_replica(cx, map, replica);
         let should_sync =
             cx.stores.unsynced.contains(&map) && self.rounds.count_for(map) < MAX_FIRST_SYNCS;
         if should_sync && replica != cx.me {
@@ -119,6 +121,14 @@ impl Syncs {
         }
         self.catch_up(cx);
         self.retry_divergent(cx);
+        if self
+            .confirmations
+            .review_at
+            .unwrap_or(self.schedule.sync_at)
+            <= cx.now.mono
+        {
+            self.review_replicas(cx);
+        }
         if self.schedule.sync_at <= cx.now.mono {
             self.schedule.sync_at = cx.now.mono + with_jitter(cx.config.sync_period, cx.rng);
             self.rounds.expire(cx.now.mono);
@@ -171,6 +181,7 @@ impl Syncs {
             && self.rounds.begin(cx.now.mono, peer, topic)
         {
             self.partners.on_round_begun(topic, peer);
+            self.confirmations.on_round_begun(cx.now.mono, topic, peer);
             self.send_sync(cx, peer, SyncMessage::Root { topic, root });
         }
     }

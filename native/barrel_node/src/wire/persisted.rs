@@ -11,6 +11,7 @@
 //!   4 steps  origin 16 bytes, inc u64
 //!   5 uptime
 //!   6 damaged  origin 16 bytes, inc u64, seq u64
+//!   4 replica  id 16 bytes, the greatest u64
 //! values, after the version byte 1
 //!   entry  hlc u64, parked u8, 0 or 1 + writer 16 bytes,
 //!          births: count varint, then origin 16 bytes, inc varint, seq varint,
@@ -23,10 +24,16 @@
 //!   steps  count varint, then seq varint + uptime in ms varint each
 //!   uptime ms varint, unsure ms varint
 //!   damaged  reopened u8, 0 or 1 + the key of the entry to the end
+//!   replica  2, since varint, until varint, missed u8, 0
 //! ```
+//!
+//! The record of another replica has the form of the steps of a log that does not exist. The previous
+//! release deletes such steps, whereas it takes an unknown record for damage.
 
 use barrel_ormap::delta::MAX_CHUNK;
-use barrel_ormap::map::{Birth, DamagedEntry, LogName, MAX_STEPS, Record, RecordId, Step, Uptime};
+use barrel_ormap::map::{
+    Absence, Birth, DamagedEntry, LogName, MAX_STEPS, Record, RecordId, Step, Uptime,
+};
 use barrel_ormap::{Coverage, Hlc, Pair, RangeSet};
 use bytes::Bytes;
 
@@ -45,6 +52,9 @@ const MAX_BIRTHS: usize = 64;
 
 /// More than the ranges of any log.
 const MAX_RANGES: usize = 1 << 16;
+
+/// The incarnation in the key of another replica. No log with steps has it.
+const REPLICA: u64 = u64::MAX;
 
 /// Whether a row of a map holds ages. Older versions take such a row for damage, so a file must keep
 /// it where they do not look.
@@ -108,6 +118,7 @@ pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes
         RecordId::Floor(origin) => key.u8(2).raw(&origin.0),
         RecordId::Map => key.u8(3),
         RecordId::Steps(log) => key.u8(4).raw(&log.origin.0).u64(log.inc),
+        RecordId::Replica(member) => key.u8(4).raw(&member.0).u64(REPLICA),
         RecordId::Uptime => key.u8(5),
         RecordId::Damaged(log, seq) => key.u8(6).raw(&log.origin.0).u64(log.inc).u64(*seq),
     };
@@ -159,6 +170,10 @@ fn encode_record(record: &Record) -> Bytes {
                 out.varint(step.seq).varint(step.uptime_ms);
             });
         }
+        Record::Replica(absence) => {
+            out.u8(2).varint(absence.since_ms).varint(absence.until_ms);
+            out.bool(absence.has_missed).u8(0);
+        }
         Record::Uptime(uptime) => {
             out.varint(uptime.ms).varint(uptime.unsure_ms);
         }
@@ -176,7 +191,10 @@ fn read_key(mut from: Reader) -> Read<RecordId> {
         1 => RecordId::Log(read_log(&mut from)?),
         2 => RecordId::Floor(id(&mut from)?),
         3 => RecordId::Map,
-        4 => RecordId::Steps(read_log(&mut from)?),
+        4 => match read_log(&mut from)? {
+            log if log.inc == REPLICA => RecordId::Replica(log.origin),
+            log => RecordId::Steps(log),
+        },
         5 => RecordId::Uptime,
         6 => RecordId::Damaged(read_log(&mut from)?, from.u64()?),
         _ => return Err(Malformed),
@@ -217,6 +235,7 @@ fn read_value(of: &RecordId, mut from: Reader) -> Read<Record> {
                 uptime_ms: from.varint()?,
             })
         })?),
+        RecordId::Replica(_) => Record::Replica(read_replica(&mut from)?),
         RecordId::Uptime => Record::Uptime(Uptime {
             ms: from.varint()?,
             unsure_ms: from.varint()?,
@@ -228,6 +247,19 @@ fn read_value(of: &RecordId, mut from: Reader) -> Read<Record> {
     };
     from.end()?;
     Ok(record)
+}
+
+fn read_replica(from: &mut Reader) -> Read<Absence> {
+    let steps = from.u8()?;
+    let absence = Absence {
+        since_ms: from.varint()?,
+        until_ms: from.varint()?,
+        has_missed: from.bool()?,
+    };
+    match (steps, from.u8()?) {
+        (2, 0) => Ok(absence),
+        _ => Err(Malformed),
+    }
 }
 
 /// The fields of an entry before its value.
@@ -370,10 +402,36 @@ mod tests {
                 let steps = vec![Step { seq, uptime_ms }];
                 (RecordId::Steps(log), Record::Steps(steps))
             }),
+            (node(), number(), number(), any::<bool>()).prop_map(
+                |(member, since_ms, until_ms, has_missed)| {
+                    let absence = Absence {
+                        since_ms,
+                        until_ms,
+                        has_missed,
+                    };
+                    (RecordId::Replica(member), Record::Replica(absence))
+                }
+            ),
             (number(), number()).prop_map(|(ms, unsure_ms)| {
                 (RecordId::Uptime, Record::Uptime(Uptime { ms, unsure_ms }))
             }),
         ]
+    }
+
+    #[test]
+    fn the_record_of_a_replica_is_valid_as_the_steps_of_a_log() {
+        let absence = Absence {
+            since_ms: 1_700_000_000_000,
+            until_ms: 0,
+            has_missed: true,
+        };
+        let member = NodeId([7; 16]);
+        let (key, value) =
+            encode_persisted(&RecordId::Replica(member), Some(&Record::Replica(absence)));
+        let steps = RecordId::Steps(LogName::new(member, REPLICA));
+        assert_eq!(key, encode_persisted(&steps, None).0);
+        let read = read_value(&steps, Reader::new(value.expect("there is a record")));
+        assert!(matches!(read, Ok(Record::Steps(steps)) if steps.len() == 2));
     }
 
     #[test]

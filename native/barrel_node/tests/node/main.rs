@@ -2,6 +2,7 @@
 
 //! Tests of whole gossip nodes. They are one program, so that their helpers are compiled once.
 
+mod absences;
 mod ages;
 mod backlog;
 mod clock_steps;

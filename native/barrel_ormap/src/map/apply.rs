@@ -308,6 +308,7 @@ impl LwwMap {
         let forgotten = until.min(delta.collected.upto);
         if from < forgotten && !before.contains_all(from, forgotten) {
             self.raise_collected(name, forgotten);
+            self.report_own_return();
             self.epoch.raise(self.now);
             if let Some(peer) = peer {
                 self.epoch.mark_unsure(self.now, peer);

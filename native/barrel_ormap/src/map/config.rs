@@ -10,9 +10,12 @@ use crate::audit::AuditKey;
 /// the other flags and the budgets. The defaults are estimates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How long a removal is remembered. The default of an hour outlasts a restart or a failed
-    /// switch.
+    /// The least time for which a removal is remembered. The default of an hour outlasts a restart
+    /// or a failed switch.
     pub horizon: Duration,
+    /// Up to this age a removal also stays while another replica may lack it. With zero, the default,
+    /// the other replicas are not tracked.
+    pub max_hold: Duration,
     /// Shows only the values of writers that are reachable, on this node.
     pub prune_on_peer_down: bool,
     /// Whether to track changed records for [`LwwMap::poll_record`](super::LwwMap::poll_record).
@@ -25,7 +28,7 @@ pub struct Config {
     pub max_entries: usize,
     /// Maximum bytes of keys and values.
     pub max_bytes: usize,
-    /// Maximum number of remembered removals. Beyond it the oldest are forgotten before the
+    /// Maximum number of remembered removals. Beyond it the oldest are forgotten, even before the
     /// [`horizon`](Self::horizon). The default allows 280 per second for an hour.
     pub max_removals: usize,
     /// Maximum bytes of the keys of removals.
@@ -41,10 +44,16 @@ pub struct Config {
     pub audit_key: AuditKey,
 }
 
+impl Config {
+    /// The usual [`max_hold`](Self::max_hold), which outlasts a cut over a long weekend.
+    pub const WEEK: Duration = Duration::from_hours(7 * 24);
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
             horizon: Duration::from_secs(60 * 60),
+            max_hold: Duration::ZERO,
             prune_on_peer_down: false,
             persist: false,
             is_provisional: false,

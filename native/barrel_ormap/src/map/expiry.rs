@@ -83,8 +83,8 @@ impl LwwMap {
     /// Forgets the oldest removals early if there are more than the limits allow.
     ///
     /// A replica that lacks such a removal does a reset, so the removed value does not return. Only
-    /// a concurrent value from a partitioned node may. Refusing removals or values instead would
-    /// affect every writer.
+    /// a concurrent value from a partitioned node may, and that node's return is reported. Refusing
+    /// removals or values instead would affect every writer.
     ///
     /// A sixteenth of the limit is freed, over several calls. The epoch, which restarts the resets
     /// of peers, changes only once for all of them. Any live set that a peer then relies on was
@@ -102,7 +102,10 @@ impl LwwMap {
             let is_postponed = self.awaits_value(&removal) && self.removals.postpone(&removal);
             if !is_postponed {
                 self.forget(&removal);
-                self.stats.shed += 1;
+                let age = Duration::from_millis(removal.age_ms(self.now.mono));
+                if age < self.config.retention() {
+                    self.stats.shed += 1;
+                }
             }
         }
     }

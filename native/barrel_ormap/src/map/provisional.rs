@@ -21,6 +21,7 @@ impl Config {
     pub fn provisional() -> Self {
         Self {
             horizon: SHORT_HORIZON,
+            max_hold: Self::WEEK,
             persist: true,
             is_provisional: true,
             ..Self::default()
@@ -42,10 +43,13 @@ impl LwwMap {
     /// writers, and reads all entries: values that become hidden are not reported as changes.
     pub fn configure(&mut self, config: Config) {
         debug_assert!(config.persist && config.audit_key == self.config.audit_key);
-        self.removals.set_horizon(config.retention());
+        self.removals
+            .set_horizon(config.retention(), config.max_hold);
+        self.absences.configure(&config);
         self.epoch.set_horizon(config.retention());
         self.ages.set_horizon(config.horizon);
         self.view = super::view::View::new(self.me().origin, &config);
         self.config = config;
+        self.follow_absences();
     }
 }

@@ -15,6 +15,7 @@ use crate::pair::Pair;
 use crate::ranges::{Coverage, RangeSet};
 
 use super::LwwMap;
+use super::absences::Absence;
 use super::config::Config;
 use super::damage::DamagedEntry;
 use super::entry::{Birth, LogName};
@@ -37,6 +38,8 @@ pub enum RecordId {
     Uptime,
     /// An entry whose record was damaged, by its dot.
     Damaged(LogName, u64),
+    /// Another replica.
+    Replica(NodeId),
 }
 
 /// The contents of a record.
@@ -77,6 +80,8 @@ pub enum Record {
     Uptime(Uptime),
     /// An entry whose record was damaged.
     Damaged(DamagedEntry),
+    /// Another replica.
+    Replica(Absence),
 }
 
 /// The records that have changed, if the map is persistent.
@@ -129,7 +134,8 @@ impl LwwMap {
             .chain([RecordId::Map])
             .chain(self.ages.steps().keys().copied().map(RecordId::Steps))
             .chain([RecordId::Uptime])
-            .chain(damaged.map(|(name, seq)| RecordId::Damaged(name, seq)));
+            .chain(damaged.map(|(name, seq)| RecordId::Damaged(name, seq)))
+            .chain(self.absences.members().map(RecordId::Replica));
         ids.filter_map(|id| Some((id, self.record(id)?)))
     }
 
@@ -161,6 +167,8 @@ impl LwwMap {
             RecordId::Steps(name) => Record::Steps(self.ages.steps().get(&name)?.clone()),
             RecordId::Uptime => Record::Uptime(self.ages.uptime()?),
             RecordId::Damaged(name, seq) => Record::Damaged(self.damage.get(name, seq)?.clone()),
+            RecordId::Replica(_) if !self.are_absences_stored => return None,
+            RecordId::Replica(member) => Record::Replica(self.absences.record(member)?),
         })
     }
 }

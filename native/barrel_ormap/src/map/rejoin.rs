@@ -99,6 +99,7 @@ impl LwwMap {
         }
         self.config = limits;
         self.adopt_damage(&stored);
+        self.absences.merge(now, stored.absences.iter());
         if unsure {
             self.epoch.mark_unsure(self.now, me);
         }

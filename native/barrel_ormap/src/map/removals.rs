@@ -9,6 +9,9 @@
 //!   batches, once they are a horizon old. Otherwise they would stay for ever in a cluster whose
 //!   nodes live for less than a horizon.
 //! - There are more removals than the limits allow.
+//!
+//! For a removal that [another replica may lack](super::absences), the longest hold takes the place of
+//! the horizon.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,6 +36,9 @@ type ByAge = BTreeMap<(u64, (LogName, u64)), Arc<Entry>>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Removals {
     horizon: Duration,
+    max_hold: Duration,
+    /// The removals that have arrived at this time or later are held.
+    needed_from: Option<Duration>,
     queued: BTreeSet<ByArrival>,
     /// Removals that are due, but whose value has not arrived yet.
     waiting: BTreeSet<ByArrival>,
@@ -40,6 +46,8 @@ pub(super) struct Removals {
     /// Those of `queued` that were old when they arrived, and those of the running batch.
     old: ByAge,
     batch: ByAge,
+    /// The latest arrival of an old removal. While that one is held, all old ones are.
+    last_old_arrival: Duration,
     no_batch_before: Duration,
     /// A limit was exceeded, and shedding is not finished yet.
     is_shedding: bool,
@@ -47,18 +55,41 @@ pub(super) struct Removals {
 }
 
 impl Removals {
-    pub(super) fn new(horizon: Duration) -> Self {
+    pub(super) fn new(horizon: Duration, max_hold: Duration) -> Self {
         Self {
             horizon,
+            max_hold,
             ..Self::default()
         }
     }
 
-    pub(super) fn set_horizon(&mut self, horizon: Duration) {
-        let before = std::mem::replace(self, Self::new(horizon));
+    pub(super) fn set_horizon(&mut self, horizon: Duration, max_hold: Duration) {
+        let before = std::mem::replace(self, Self::new(horizon, max_hold));
         for removal in before.queued.iter().chain(&before.waiting) {
             self.insert(&removal.0);
         }
+    }
+
+    pub(super) fn set_needed_from(&mut self, needed_from: Option<Duration>) {
+        self.needed_from = needed_from;
+    }
+
+    /// How long a removal stays that has arrived at this time.
+    fn lifetime(&self, arrival: Duration) -> Duration {
+        match self.needed_from {
+            Some(from) if from <= arrival => self.max_hold.max(self.horizon),
+            _ => self.horizon,
+        }
+    }
+
+    /// Returns the arrival that replicas must confirm, so that a removal past the horizon can go.
+    pub(super) fn overdue_arrival(&self, now: Duration) -> Option<Duration> {
+        let oldest = self.old.values().next();
+        if oldest.is_some_and(|oldest| oldest.age_ms(now) >= millis(self.horizon)) {
+            return Some(self.last_old_arrival);
+        }
+        let arrival = self.queued.first()?.0.since();
+        (arrival.saturating_add(self.horizon) <= now).then_some(arrival)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -84,6 +115,7 @@ impl Removals {
         let age = Duration::from_millis(removal.age_ms(removal.since()));
         if age > self.batch_interval() {
             self.old.insert(age_order(removal), Arc::clone(removal));
+            self.last_old_arrival = self.last_old_arrival.max(removal.since());
         }
         if age >= self.horizon {
             let until = removal.since() + MIN_STAY.min(self.batch_interval());
@@ -118,13 +150,15 @@ impl Removals {
     }
 
     fn first_due_at(&self) -> Option<Duration> {
-        Some(self.queued.first()?.0.since().saturating_add(self.horizon))
+        let arrival = self.queued.first()?.0.since();
+        Some(arrival.saturating_add(self.lifetime(arrival)))
     }
 
     /// A batch waits until its oldest removal is overdue by one interval.
     fn batch_at(&self) -> Option<Duration> {
         let (written_ms, _) = self.old.keys().next()?;
-        let wait_ms = millis(self.horizon.saturating_add(self.batch_interval()));
+        let lifetime = self.lifetime(self.last_old_arrival);
+        let wait_ms = millis(lifetime.saturating_add(self.batch_interval()));
         let at_ms = written_ms
             .saturating_add(wait_ms)
             .saturating_sub(MAX_AGE_MS);
@@ -145,7 +179,8 @@ impl Removals {
         if self.batch_at().is_none_or(|at| at > now) {
             return false;
         }
-        let latest_ms = (millis(now) + MAX_AGE_MS).saturating_sub(millis(self.horizon));
+        let lifetime = self.lifetime(self.last_old_arrival);
+        let latest_ms = (millis(now) + MAX_AGE_MS).saturating_sub(millis(lifetime));
         let younger = self.old.split_off(&(latest_ms + 1, (FIRST, 0)));
         self.batch.append(&mut self.old);
         self.old = younger;
@@ -179,8 +214,11 @@ impl Removals {
         if !self.is_shedding {
             return None;
         }
-        let first = self.queued.first().or(self.waiting.first())?;
-        Some(Arc::clone(&first.0))
+        let first = &self.queued.first().or(self.waiting.first())?.0;
+        // A new replica has received its removals in the order of their logs, not of their ages.
+        let oldest = self.old.values().next();
+        let older = oldest.filter(|oldest| oldest.written_ms() < first.written_ms());
+        Some(Arc::clone(older.unwrap_or(first)))
     }
 }
 

@@ -159,6 +159,13 @@ impl LwwMap {
                 self.epoch = Epoch::new(self.config.retention(), epoch);
             }
             (RecordId::Uptime, Record::Uptime(uptime)) => self.ages.restore(self.now, uptime),
+            (RecordId::Replica(member), Record::Replica(stored)) => {
+                self.are_absences_stored = true;
+                // The disk may come from a node with another key.
+                if member != self.me().origin {
+                    self.absences.restore(self.now, member, stored);
+                }
+            }
             _ => return Err(Corrupt::Record(id)),
         }
         Ok(())

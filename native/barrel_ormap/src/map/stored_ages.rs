@@ -21,7 +21,7 @@ use super::record::{RecordId, Unsaved};
 /// The uptime of a step is rounded up to this fraction of the horizon.
 const STEPS_PER_HORIZON: u32 = 16;
 
-/// The most steps of a log. Beyond it the oldest removals take the age of the next step.
+/// The most steps of a log. Beyond it the removals of one step take the age of the next.
 pub const MAX_STEPS: usize = 64;
 
 /// The uptime is saved with other records after the first interval, and alone after the second.
@@ -102,10 +102,11 @@ impl StoredAges {
     }
 
     pub(super) fn insert(&mut self, removal: &Entry, unsaved: &mut Unsaved) {
-        if !self.is_persistent {
+        let (log, seq) = removal.dot();
+        // No node has the last incarnation, whose key on the disk is that of another replica.
+        if !self.is_persistent || log.inc == u64::MAX {
             return;
         }
-        let (log, seq) = removal.dot();
         let exact_ms = removal.written_ms().wrapping_add(self.offset_ms);
         let rounded_ms = exact_ms.checked_next_multiple_of(millis(self.step_length));
         let uptime_ms = rounded_ms.unwrap_or(exact_ms);
@@ -118,7 +119,10 @@ impl StoredAges {
         let at = steps.partition_point(|step| step.seq < seq);
         steps.insert(at, Step { seq, uptime_ms });
         if steps.len() > MAX_STEPS {
-            steps.remove(0);
+            // Held removals span days. Merging the closest steps keeps the error small for all.
+            let span = |at: &usize| steps[at + 1].uptime_ms.abs_diff(steps[at - 1].uptime_ms);
+            let closest = (1..MAX_STEPS).min_by_key(span).unwrap_or(0);
+            steps.remove(closest);
         }
         unsaved.insert(RecordId::Steps(log));
     }

@@ -47,6 +47,7 @@ impl LwwMap {
 
     /// Drops a removal and records in its log that it was collected.
     pub(super) fn forget(&mut self, removal: &Arc<Entry>) {
+        self.absences.handle_collected(removal);
         self.drop_live(removal);
         self.raise_collected(*removal.log, removal.seq);
     }
