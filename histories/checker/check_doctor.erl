@@ -112,7 +112,7 @@ causes() ->
         ]},
         {{lacks, worker}, ?FAILURE_MS, [reminders_stalled, reminders_overdue, entities_stuck]},
         {failed_store, ?FAILURE_MS, [entity_store_fails, entities_failing]},
-        {failed_database, ?FAILURE_MS, [entity_store_fails, entities_failing]},
+        {failed_database, ?FAILURE_MS, [entity_store_fails, entities_failing, entities_stuck, moves_stuck]},
         {{lacks, servers}, ?STATE_MS, [raft_unavailable]},
         {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
         {slow_syncs, ?STATE_MS, [raft_slow_disk]},

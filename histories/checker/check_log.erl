@@ -79,7 +79,7 @@ causes() ->
 %% A save is repeated for as long as a request lasts.
 may_fail_saves(Text, Host, Ms, History) ->
     Need =
-        case {matches(Text, "raft_entities"), matches(Text, "database_entities")} of
+        case {matches(Text, "raft_entities"), matches(Text, "database_entities|\\{database,")} of
             {true, _} -> servers;
             {false, true} -> database;
             {false, false} -> worker

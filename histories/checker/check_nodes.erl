@@ -15,6 +15,7 @@
 
 %% The longest time for which a disk that has failed keeps its node unready.
 -define(DISK_TRIAL_MS, 300000).
+-define(DATABASE_FAULTS, [database_outage, lost_replies]).
 
 -spec probes() -> [check_history:kind()].
 probes() ->
@@ -70,7 +71,7 @@ judge({_Ms, _Host, {saw, _Command, _Began, {ok, _Answer}}}, _History) ->
 judge(_Entry, _History) ->
     [].
 
-%% A drain is refused if a majority needs the node.
+%% A drain is refused if a majority needs the node. It waits for the callbacks that the database holds up.
 can_drain(Host, From, To, #history{plan = Plan} = History) ->
     Serves = fun(Peer) ->
         lists:all(fun(Need) -> check_duty:is_owed(Need, Peer, From, To, History) end, [voters, copies])
@@ -81,7 +82,8 @@ can_drain(Host, From, To, #history{plan = Plan} = History) ->
     end,
     lists:any(Serves, check_phases:peers(Host, From, From, History) -- [Host]) andalso
         check_phases:holds(IsSpare, Host, From, To, History) andalso
-        not check_timeline:had([kill, cut, pause, bad_version, raft_change], From, To, History).
+        not check_timeline:had([kill, cut, pause, bad_version, raft_change], From, To, History) andalso
+        not check_timeline:had(?DATABASE_FAULTS, From, To, History).
 
 may_exit(0, Host, Ms, History) ->
     had([stop, forced_stop], [Host], Ms, Ms, History);
@@ -96,12 +98,15 @@ was_serving(Host, From, To, #history{entries = Entries}) ->
     [Ms || {Ms, Of, {ready, _}} <- Entries, Of =:= Host, Ms >= From, Ms =< To] =/= [].
 
 %% A netsplit does not make a ready node unready. In a cluster of two, the wrong clock of the peer may.
-%% A Raft server catches up when it is added, and after a restore.
+%% A Raft server catches up when it is added, and after a restore. A node that cannot load the keys
+%% which it gets returns them.
 judge_change({{Before, Host, {ready, ok}}, {Ms, Host, {ready, {error, Reasons}}}}, History) ->
     HasCause =
         had([stop, forced_stop, kill, drained_kill, bad_version, token], [Host], Before, Ms, History) orelse
             had([full_disk], [Host], Ms - ?DISK_TRIAL_MS, Ms, History) orelse
             had([raft_change], [Host], Ms, Ms, History) orelse
+            (Reasons =:= [{failing, [database_entities]}] andalso
+                had(?DATABASE_FAULTS, [Host], Ms - ?FAILOVER_MS, Ms, History)) orelse
             check_timeline:had([raft_restore], Ms - ?SPREAD_MS, Ms, History) orelse
             had([clock], check_phases:peers(Host, Ms, Ms, History), Before, Ms, History),
     verdict({node, lost_readiness}, HasCause, Ms, #{host => Host, reasons => Reasons});
