@@ -166,6 +166,31 @@ fn a_running_node_keeps_its_token_while_the_file_is_no_text() {
 }
 
 #[test]
+fn the_error_of_the_token_file_ends_with_the_former_token() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("token");
+    let with_file = TokenSettings {
+        file: Some(file.clone()),
+        ..settings(token(2, terms()), None)
+    };
+    let trust = TokenTrust::open(with_file, None).unwrap();
+    for seed in 3..100 {
+        fs::write(&file, "no token").unwrap();
+        trust.reload_token();
+        assert!(trust.status().file_error.is_some());
+        fs::write(&file, token(seed, terms()).to_text()).unwrap();
+        let changes = trust.subscribe();
+        std::thread::scope(|scope| {
+            let reload = scope.spawn(|| trust.reload_token());
+            while !changes.has_changed().unwrap() && !reload.is_finished() {
+                std::thread::yield_now();
+            }
+            assert_eq!(trust.status().file_error, None);
+        });
+    }
+}
+
+#[test]
 fn a_value_in_another_encoding_is_refused_with_the_cause() {
     for (bytes, cause) in samples::refused(&TEXT) {
         let error = Token::parse_setting(&bytes).unwrap_err();

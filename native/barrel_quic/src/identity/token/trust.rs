@@ -75,6 +75,9 @@ struct State {
     /// The revocations that the next start finds in the variable or the file of revocations.
     durable: BTreeSet<KeyId>,
     refused_as: Option<&'static str>,
+    /// Why the token file is not accepted. It ends under the same lock as the former token, because
+    /// peers learn of a new token at once.
+    file_error: Option<String>,
 }
 
 /// The state of a [`TokenTrust`], for operators.
@@ -136,6 +139,7 @@ impl TokenTrust {
                 revoked: BTreeSet::new(),
                 durable: durable.iter().map(Revocation::id).collect(),
                 refused_as: None,
+                file_error: None,
             }),
             verified: VerifiedChains::default(),
             files,
@@ -322,7 +326,7 @@ impl TokenTrust {
 
     /// The state for operators.
     pub fn status(&self) -> TokenStatus {
-        let (store_error, file_error) = self.files.errors();
+        let store_error = self.files.store_error();
         let state = self.state.lock();
         let in_token = state.token.revocations().iter().map(Revocation::id);
         let durable: BTreeSet<KeyId> = in_token.chain(state.durable.iter().copied()).collect();
@@ -331,7 +335,7 @@ impl TokenTrust {
             revoked: state.revoked.iter().copied().collect(),
             only_in_memory: state.revoked.difference(&durable).copied().collect(),
             store_error,
-            file_error,
+            file_error: state.file_error.clone(),
             refused_as: state.refused_as,
         }
     }
@@ -347,7 +351,9 @@ impl TokenTrust {
         let former = {
             let mut state = self.state.lock();
             state.affiliation = affiliation_with(&state.affiliation, &token)?;
-            (state.chain, state.refused_as) = (None, None);
+            state.chain = None;
+            state.refused_as = None;
+            state.file_error = None;
             std::mem::replace(&mut state.token, Arc::clone(&token))
         };
         if former.grant() != token.grant() {

@@ -26,8 +26,6 @@ pub(super) struct Files {
     accepted: Mutex<[u8; 32]>,
     /// Guards the last error of writing the revocations.
     store_error: Mutex<Option<String>>,
-    /// Guards the last error of reading the token.
-    file_error: Mutex<Option<String>>,
 }
 
 impl Files {
@@ -45,7 +43,6 @@ impl Files {
             stored: Mutex::default(),
             accepted: Mutex::default(),
             store_error: Mutex::default(),
-            file_error: Mutex::default(),
         }
     }
 
@@ -70,10 +67,9 @@ impl Files {
         }
     }
 
-    /// The errors of the revocations and of the token.
-    pub(super) fn errors(&self) -> (Option<String>, Option<String>) {
-        let store_error = self.store_error.lock().clone();
-        (store_error, self.file_error.lock().clone())
+    /// The last error of writing the revocations.
+    pub(super) fn store_error(&self) -> Option<String> {
+        self.store_error.lock().clone()
     }
 }
 
@@ -132,7 +128,7 @@ impl TokenTrust {
             Ok(())
         });
         let error = reloaded.err().map(|error| error.to_string());
-        let former = std::mem::replace(&mut *self.files.file_error.lock(), error.clone());
+        let former = std::mem::replace(&mut self.state.lock().file_error, error.clone());
         if let Some(cause) = error.filter(|error| Some(error) != former.as_ref()) {
             tracing::warn!(%cause, "the token file is not accepted, and the former token stays in use");
         }
