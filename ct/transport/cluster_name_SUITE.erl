@@ -146,6 +146,8 @@ a_disk_of_another_authority_is_reported_until_it_is_accepted(Config) ->
     _ = cluster:await_log(A, cluster:has_text(["written under the authority"]), ?WAIT_MS),
     A = cluster:restart(?config(cluster, Config), A),
     await_findings(A, [{data_of_other_authority, #{authority => Former}}]),
+    ok = file:write_file(filename:join(Dir, "authority"), <<0:128>>),
+    await_findings(A, [{cluster_not_stored, #{}}]),
     ok = file:delete(filename:join(Dir, "authority")),
     await_findings(A, []).
 

@@ -67,7 +67,7 @@ other_authority(_Disk) ->
 
 not_stored(#{store_error := Error, dir := Dir}) ->
     What = ["the disk cannot remember the cluster of its data: ", Error],
-    Remedy = ["make ", Dir, " writable; the node keeps trying"],
+    Remedy = ["make ", Dir, " writable, or remove a damaged file; the node keeps trying"],
     [barrel_p2p_finding:new(cluster_not_stored, warning, What, Remedy, #{})];
 not_stored(_Disk) ->
     [].

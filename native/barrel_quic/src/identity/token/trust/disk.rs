@@ -28,7 +28,7 @@ pub struct Disk {
     pub dir: PathBuf,
     /// The authority that the directory remembers, if it is not that of the token.
     pub other_authority: Option<KeyId>,
-    /// Why the files cannot be written. A read-only directory is no error, as it gets no data.
+    /// Why the files cannot be written or read. A read-only directory is no error, as it gets no data.
     pub error: Option<String>,
     /// The affiliation for which both files are known to be right.
     settled_for: Option<Affiliation>,
@@ -85,12 +85,19 @@ impl TokenTrust {
             Affiliation::Named(name) => write_missing(&disk.dir, CLUSTER_FILE, name.as_str()),
             _ => Ok(()),
         });
-        let stored = read_line(&disk.dir.join(AUTHORITY_FILE)).and_then(|line| KeyId::parse(&line));
+        let path = disk.dir.join(AUTHORITY_FILE);
+        let stored = read_line(&path).and_then(|line| KeyId::parse(&line));
         disk.other_authority = stored.filter(|id| *id != self.authority());
         disk.settled_for =
             (written.is_ok() && stored == Some(self.authority())).then_some(affiliation);
         let fault = written.err().filter(|fault| !fault.is_denied());
-        disk.error = fault.map(|fault| fault.to_string());
+        disk.error = match fault {
+            Some(fault) => Some(fault.to_string()),
+            None if stored.is_none() && path.exists() => {
+                Some(format!("{} is damaged or unreadable", path.display()))
+            }
+            None => None,
+        };
         self.state.lock().disk = Some(disk);
     }
 }
