@@ -47,6 +47,7 @@ outlasts_its_cause(Id) ->
     lists:member(Id, [
         states_lost,
         losses_unknown,
+        map_removals_missed,
         links_lost,
         version_differs,
         raft_slow_disk,
@@ -77,10 +78,12 @@ judge_finding(Label, {Id, Text}, Host, Ms, History) ->
         {true, _, _} -> [{held, {doctor, invents}}]
     end.
 
-%% Entities must not start while their map lacks entries that have a time in the future.
+%% Entities must not start while their map lacks entries that have a time in the future. A partition
+%% that has moved starts only when it can load a key.
 classify(children_failing, Text) ->
-    case binary:match(Text, <<"{limit,clock_ahead}">>) of
-        nomatch -> children_failing;
+    case {binary:match(Text, <<"{limit,clock_ahead}">>), binary:match(Text, <<"database_entities">>)} of
+        {nomatch, nomatch} -> children_failing;
+        {nomatch, _} -> entity_store_fails;
         _ -> map_future_entries
     end;
 classify(Id, _Text) ->
@@ -117,6 +120,7 @@ causes() ->
         {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
         {slow_syncs, ?STATE_MS, [raft_slow_disk]},
         {lost_states, ?LOSS_MS, [states_lost, losses_unknown]},
+        {expired_removals, 0, [map_removals_missed]},
         {both_releases, ?CHANNEL_MS, [version_differs]},
         {{own, [stop, forced_stop, token]}, ?STATE_MS, [draining, left, leader_left]},
         {{own, [bad_set_up]}, 0, [dns_empty, alone]},
@@ -175,6 +179,8 @@ holds(slow_syncs, _Host, From, To, #history{plan = #{delays := [_, SyncUs, _]}} 
     SyncUs >= ?SLOW_SYNC_US orelse had([slow_disk], From, To, History);
 holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
+holds(expired_removals, _Host, _From, To, History) ->
+    check_log:may_have_missed_removals(To, History);
 holds(both_releases, _Host, From, To, #history{lives = Lives}) ->
     AreReleased = [
         Version =:= released

@@ -7,7 +7,7 @@
 -module(check_log).
 
 %% API
--export([may_have_lost_states/3, has_failed_write/4]).
+-export([may_have_lost_states/3, may_have_missed_removals/2, has_failed_write/4]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -46,6 +46,7 @@ has_cause(Text, Host, Ms, History) ->
         [planned | _] -> true;
         [force | _] -> check_forces:has_forced(Ms, History);
         [loss | _] -> may_have_lost_states(From, Ms, History);
+        [long_absence | _] -> may_have_missed_removals(Ms, History);
         [last_states | _] -> has_states_in_memory(History) orelse has_queued_casts(Ms, History);
         [failed_save | _] -> may_fail_saves(Text, Host, Ms, History);
         [{own, Kinds} | _] -> check_timeline:had(Kinds, [Host], From, Ms, History);
@@ -61,6 +62,7 @@ causes() ->
         {?RIVAL, loss},
         {"has met a second set of voters", force},
         {"states? .*(is|are) lost|have lost updates|both sides of a netsplit", loss},
+        {"may show removed keys", long_absence},
         {"the states of children end with this node", last_states},
         {"save_failed|delete_failed|load_failed.*database|a cast to an entity has failed", failed_save},
         {"Node .* not responding", {any, [cut, pair_cut, pause, skip]}},
@@ -96,6 +98,12 @@ may_have_lost_states(From, To, #history{episodes = Episodes, lives = Lives} = Hi
     Stopped = [Life || #life{leaves = Leaves} = Life <- Lives, Leaves >= Since, Leaves =< To],
     check_timeline:had([full_disk, clock, forced_stop, forced_start | ?SILENCES], Since, To, History) orelse
         lists:any(fun(Life) -> is_last_worker(Life, History) end, Stopped).
+
+%% @doc Whether a node has been away for longer than the others keep their removals for it.
+-spec may_have_missed_removals(Ms :: integer(), check_history:history()) -> boolean().
+may_have_missed_removals(Ms, History) ->
+    Absences = check_timeline:find([missing, stop, forced_stop, drained_kill | ?SILENCES], 0, Ms, History),
+    lists:any(fun(#fault{from = From, to = To}) -> min(To, Ms) - From >= ?WEEK_MS end, Absences).
 
 is_last_worker(#life{host = Host, leaves = Leaves, to = Exit}, History) ->
     not check_phases:holds(

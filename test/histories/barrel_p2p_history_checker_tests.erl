@@ -423,6 +423,14 @@ a_removed_key_returns_only_after_a_cut_of_more_than_a_week_test() ->
     ?assertEqual(["map/revived_key"], Judge(?WEEK - 3600)),
     ?assertEqual([], Judge(?WEEK)).
 
+only_a_cut_of_more_than_a_week_causes_missed_removals_test() ->
+    Judge = fun(Seconds) ->
+        Report = log(205 + Seconds, <<"a map may show removed keys">>),
+        judge([cut(100, 200 + Seconds), {170, 0, {did, skip, [Seconds]}}, Report], #{at => 500 + Seconds})
+    end,
+    ?assertEqual(["log_invents/a_map_may_show_removed_keys"], Judge(?WEEK - 3600)),
+    ?assertEqual([], Judge(?WEEK)).
+
 a_write_with_one_copy_returns_with_its_disk_test() ->
     Put = [cut(100, 200), request(150, 3, 1, {local_put, 7}, ok)],
     ?assertEqual(["map/lost_lone_write"], judge([Put, restart(160, 3, [])], #{map => []})),
