@@ -331,9 +331,12 @@ impl Node {
 
     /// Stops holding removals for a member whose incarnation has ended, if it has left or was
     /// forgotten. A restart and the expiry of a record make no such claim.
-    pub(super) fn release_removals(&mut self, now: Now, member: NodeId) {
-        let is_leave =
-            |claim: Claim<NodeId>| (claim.member, claim.status) == (member, Status::Left);
+    pub(super) fn release_removals(&mut self, now: Now, member: NodeId, incarnation: u64) {
+        let is_leave = |claim: Claim<NodeId>| {
+            claim.member == member
+                && claim.status == Status::Left
+                && claim.incarnation >= incarnation
+        };
         if !self.stores.maps.is_empty() && self.members.exceptions().any(is_leave) {
             for store in self.stores.maps.values_mut() {
                 store.update_absences(|absences| absences.handle_departed(now, member));

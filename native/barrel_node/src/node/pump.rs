@@ -192,7 +192,7 @@ impl Node {
                     self.overlay.handle_left(now.mono, member);
                 }
                 self.stores.depart(now, member, incarnation, left);
-                self.release_removals(now, member);
+                self.release_removals(now, member, incarnation);
                 self.emit_member_removed(member, name);
             }
             MembersOutput::Reconsider(member) => {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use barrel_ormap::map::{Absence, Absences, Comparison, Mark};
+use barrel_ormap::map::{Absence, Absences, Comparison, MAX_ABSENCES, Mark};
 use barrel_ormap::{LwwMap, RemovalCause};
 use rand::seq::IteratorRandom;
 
@@ -95,6 +95,10 @@ impl Syncs {
             cx.update_absences(map, |absences| absences.handle_announced(now, replica));
             if self.confirmations.review_at.is_none() {
                 self.schedule_review(cx);
+            }
+            // Its first sync may have preceded its announcement.
+            if cx.links.is_greeted(replica) {
+                self.send_absences(cx, map, replica);
             }
         }
     }
@@ -185,7 +189,8 @@ impl Syncs {
         let Some(store) = cx.map(map).filter(|store| store.absences().is_untold(peer)) else {
             return;
         };
-        let absences: Vec<_> = store.absences().iter().collect();
+        // The disk may have had more, of which the next review drops the surplus.
+        let absences: Vec<_> = store.absences().iter().take(MAX_ABSENCES).collect();
         if !absences.is_empty() {
             let frame = wire::encode(&Frame::Absences(map, absences));
             let len = self.pending_bytes(peer) + frame.len();

@@ -6,6 +6,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use barrel_node::{Config, LwwMap, MapConfig, Node, NodeId, Now, Table, Topic};
+use barrel_ormap::Clock;
+use barrel_ormap::map::{Absence, MAX_ABSENCES};
 use bytes::Bytes;
 
 use crate::net::{Net, id_of, key_of};
@@ -512,6 +514,44 @@ fn a_replica_that_holds_nothing_causes_no_endless_sync() {
     let is_sync = |frame: &Bytes| matches!(frame[0], 65..=74 | ABSENCES);
     let frames = fleet.net.frames.iter().map(|(.., frame)| frame);
     assert_eq!(frames.filter(|frame| is_sync(frame)).count(), 0);
+}
+
+fn at(time: Duration) -> Now {
+    Now {
+        mono: time,
+        wall_ms: 1_700_000_000_000 + time.as_millis() as u64,
+        micros: 0,
+    }
+}
+
+#[test]
+fn peers_can_neither_grow_the_record_nor_extend_a_hold_without_limit() {
+    let (now, mut map) = (at(HOUR), LwwMap::new(id(1), 1, holding()));
+    let endless = Absence {
+        since_ms: 0,
+        until_ms: u64::MAX,
+        has_missed: false,
+    };
+    let members = (0..3 * MAX_ABSENCES as u128).map(NodeId::from);
+    map.update_absences(|absences| absences.merge(now, members.map(|member| (member, endless))));
+    assert_eq!(map.absences().len(), MAX_ABSENCES);
+    map.update_absences(|absences| absences.review(at(HOUR + 28 * DAY), |_| false));
+    assert!(map.absences().is_empty());
+}
+
+#[test]
+fn removals_that_were_held_for_days_keep_their_ages_in_a_restart() {
+    let (mut map, mut clock) = (LwwMap::new(id(1), 1, holding()), Clock::new(1000, 0));
+    map.update_absences(|absences| absences.handle_announced(at(MINUTE), id(2)));
+    for hour in 1..=144 {
+        map.remove_unseen(at(hour * HOUR), &mut clock, &key(hour as usize));
+    }
+    let restored = LwwMap::restore(id(1), 2, holding(), at(6 * DAY), map.snapshot());
+    let mut map = restored.expect("valid records");
+    map.handle_timeout(at(9 * DAY), &mut clock);
+    // The removals of the first two days are a week old.
+    let removals = map.stats().removals;
+    assert!((96..=100).contains(&removals), "{removals}");
 }
 
 #[test]
