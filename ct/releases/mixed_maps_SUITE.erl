@@ -16,7 +16,8 @@
     a_file_with_removals_opens_whole_on_the_released_version/1,
     a_released_file_is_loaded_and_a_released_node_is_a_source/1,
     a_long_history_passes_through_a_released_node/1,
-    each_version_confirms_the_copies_of_the_other/1
+    each_version_confirms_the_copies_of_the_other/1,
+    a_released_node_confirms_removals_and_ignores_who_is_away/1
 ]).
 
 -define(MAP, shared).
@@ -31,7 +32,8 @@ all() ->
         a_file_with_removals_opens_whole_on_the_released_version,
         a_released_file_is_loaded_and_a_released_node_is_a_source,
         a_long_history_passes_through_a_released_node,
-        each_version_confirms_the_copies_of_the_other
+        each_version_confirms_the_copies_of_the_other,
+        a_released_node_confirms_removals_and_ignores_who_is_away
     ].
 
 init_per_suite(Config) ->
@@ -110,6 +112,27 @@ each_version_confirms_the_copies_of_the_other(Config) ->
         end,
         [{Old, New}, {New, Old}]
     ).
+
+a_released_node_confirms_removals_and_ignores_who_is_away(Config) ->
+    New = start(Config, new, current, []),
+    [Old, Away] = [start(Config, Name, released, [New]) || Name <- [old, away]],
+    compat_nodes:await_members([Old, New, Away]),
+    Open = [short, #{tombstone_ttl_ms => 1000}],
+    [{ok, _} = cluster:call(Node, barrel_p2p_map, new, Open) || Node <- [New, Old, Away]],
+    Remove = fun(Key, Copies) ->
+        ok = cluster:call(New, barrel_p2p_map, put, [short, Key, value, #{copies => Copies, timeout => ?WAIT_MS}]),
+        cluster:call(New, barrel_p2p_map, remove, [short, Key, #{copies => Copies, timeout => ?WAIT_MS}])
+    end,
+    Stats = fun(Node) -> maps:get(short, cluster:call(Node, barrel_p2p_map_stats, all, [])) end,
+    Count = fun() -> map_get(removals, map_get(short, barrel_p2p_map_stats:all())) end,
+    ok = Remove(confirmed, 3),
+    cluster:await_equal(New, Count, 0, ?WAIT_MS),
+    cluster:kill(Away),
+    compat_nodes:await_members([Old, New]),
+    ok = Remove(held, 2),
+    cluster:await_equal(Old, Count, 0, ?WAIT_MS),
+    ?assertMatch(#{removals := 1, full_comparisons := 0}, Stats(New)),
+    ?assertMatch(#{removals := 0, full_comparisons := 0}, Stats(Old)).
 
 %%%===================================================================
 %%% Internal
