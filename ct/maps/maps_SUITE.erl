@@ -373,7 +373,8 @@ a_removal_waits_for_an_absent_member_or_its_return_is_reported(Config) ->
     Cluster = ?config(cluster, Config),
     Options = #{persist => true, tombstone_ttl_ms => 200},
     Maps = [held, forced],
-    [A, B] = start_cluster(Config, [a, b], #{env => [{replicated_maps, [{Map, Options} || Map <- Maps]}]}),
+    Env = [{replicated_maps, [{Map, Options} || Map <- Maps]}],
+    [A, B] = start_cluster(Config, [a, b], #{env => Env}),
     [ok = cluster:call(B, barrel_p2p_map, put, [Map, key, first, #{copies => 2}]) || Map <- Maps],
     ok = cluster:stop(A, sigkill),
     [ok = call(B, map_put, [Map, key, renewed]) || Map <- Maps],
@@ -388,7 +389,7 @@ a_removal_waits_for_an_absent_member_or_its_return_is_reported(Config) ->
     await_equal(A, fun() -> count_removals(unshared) end, 0),
     ?assertEqual(1, cluster:run(A, fun() -> count_removals(held) end)),
 
-    B = cluster:restart(Cluster, B, #{env => [{contact_nodes, [A]}, {replicated_maps, [{Map, Options} || Map <- Maps]}]}),
+    B = cluster:restart(Cluster, B, #{env => [{contact_nodes, [A]} | Env]}),
     await_all(B, held, []),
     await_all(A, forced, [{key, renewed}]),
     cluster:await_log(A, cluster:has_text(["a node has returned after their removals were forgotten"]), ?WAIT_MS),
