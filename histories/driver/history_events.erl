@@ -338,9 +338,11 @@ steps(no_address, Host, _Cluster) ->
     {[{stop, [Host]}, {start_without_address, [Host]}], [{stop, [Host]}, {start, [Host]}]};
 steps(clock_step, Host, _Cluster) ->
     {[{clock, [Host, pick([-1, 1]) * pick([2, 40, 2 * ?HOUR])]}], [{clock, [Host, 0]}]};
+%% A second step lasts until `doctor' must name it.
 steps(clock_jump, Host, Cluster) ->
     Jump = [{clock, [Host, pick([40, ?HOUR, 24 * ?HOUR])]}, {burst, [Host]}, {wait, [pick([1, 5])]}],
-    {[Jump, burst(Cluster), {clock, [Host, 0]}], []};
+    Lasting = [{wait, [21]}, {clock, [Host, 40]}, {wait, [26]}, {doctor, []}],
+    {[Jump, burst(Cluster), {clock, [Host, 0]}, Lasting, {clock, [Host, 0]}], []};
 steps(expiry, _Host, Cluster) ->
     Victims = sample(rand:uniform(length(hosts(Cluster))), hosts(Cluster)),
     {[{expire, Victims}, {wait, [15]}], [[{renew, [Victim]}, {wait, [1]}] || Victim <- Victims]};
