@@ -555,6 +555,7 @@ fn removals_that_were_held_for_days_keep_their_ages_in_a_restart() {
 }
 
 #[test]
+#[allow(clippy::print_stdout)]
 fn daily_deploys_with_one_killed_node_level_off_in_memory_and_on_disk() {
     const PER_DAY: usize = 1_000;
     let mut fleet = Fleet::new(holding());
