@@ -151,7 +151,7 @@ the_full_channel_of_a_client_does_not_block_the_leader(Config) ->
     [A] = raft_nodes:found(Config, [a]),
     Client = raft_nodes:start(Config, d, [a]),
     {ok, _} = raft_nodes:store(Client, save, [large, rand:bytes(1 bsl 20), undefined]),
-    {Leader, Term} = cluster:call(Client, barrel_p2p_raft_local, get, [shop, route]),
+    {Leader, Term} = cluster:call(Client, barrel_p2p_raft_local, route, [shop]),
     ReadLast = fun() -> element(2, map_get(last, element(2, barrel_p2p_raft_ra:await_log(Leader)))) end,
     Writer = raft_nodes:log_writer(A),
     ok = cluster:call(A, sys, suspend, [Writer]),

@@ -73,7 +73,7 @@ handle_cast(Message, State) ->
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
 handle_info(claim, {#{store := {raft, Group}} = Spec, _} = State) ->
-    HasRoute = barrel_p2p_raft_local:get(Group, route) =/= undefined,
+    HasRoute = barrel_p2p_raft_local:route(Group) =/= undefined,
     case HasRoute orelse barrel_p2p_raft_local:get(Group, last_status) =:= ok of
         true -> {noreply, handle_result(claim(Spec), State)};
         false -> {noreply, repeat_after(?POLL_MS, State)}

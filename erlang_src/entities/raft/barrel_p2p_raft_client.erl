@@ -43,7 +43,7 @@ deadline() ->
     {ok, Reply :: term()} | {error, barrel_p2p_raft:reason()}.
 request(Name, Command, Deadline) ->
     Request = #request{name = Name, command = Command, deadline = Deadline},
-    case barrel_p2p_raft_local:get(Name, route) of
+    case barrel_p2p_raft_local:route(Name) of
         undefined -> find_leader(Request);
         Route -> send(Route, Request)
     end.
@@ -101,7 +101,7 @@ continue({done, Result}, _Route) ->
 continue({moved, Next, Request}, _Route) ->
     send(Next, Request);
 continue({failed, #request{name = Name} = Request}, Route) ->
-    ok = barrel_p2p_raft_local:remove(Name, route, Route),
+    ok = barrel_p2p_raft_local:remove_route(Name, Route),
     find_leader(Request).
 
 locate(#request{name = Name, deadline = Deadline, reason = Last}) ->

@@ -7,6 +7,7 @@
 
 %% API
 -export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1, learn/2, rivals/1, note_rivals/2]).
+-export([route/1, remove_route/2]).
 %% Called by other nodes, also of other versions
 -export([status/1]).
 
@@ -109,6 +110,22 @@ learn(Name, #{group := Group} = Known) ->
     end,
     notify_steward(Name, store_known).
 
+%% @doc Returns the last route that was found, unless it leads to a group that has been replaced since.
+%% That group may still answer, and entities that load again must not get its states.
+-spec route(name()) -> barrel_p2p_raft_locator:route() | undefined.
+route(Name) ->
+    #{group := Group} = known(Name),
+    case get(Name, route) of
+        {Group, Route} -> Route;
+        _NoneOrReplaced -> undefined
+    end.
+
+%% @doc Removes that route, unless another one has been found.
+-spec remove_route(name(), barrel_p2p_raft_locator:route()) -> ok.
+remove_route(Name, Route) ->
+    #{group := Group} = known(Name),
+    remove(Name, route, {Group, Route}).
+
 %% @doc Returns the reachable nodes that know another group with this name. No request is served meanwhile.
 -spec rivals(name()) -> [node()].
 rivals(Name) ->
@@ -134,7 +151,6 @@ notify_steward(Name, Event) ->
     end.
 
 announce_successor(Name) ->
-    ok = put(Name, route, undefined),
     Specs = barrel_p2p_entity_spec:list(),
     Hosts = [Host || {_Entities, #{store := {raft, Of}, pid := Host}} <- Specs, Of =:= Name],
     lists:foreach(fun(Host) -> Host ! {barrel_p2p_raft, replaced} end, Hosts).

@@ -70,9 +70,13 @@ handle_info(survey, #state{name = Name} = State) ->
     Locator = self(),
     _ = barrel_p2p_spawn:linked(fun() -> Locator ! {surveyed, find_route(Name)} end),
     {noreply, State};
-handle_info({surveyed, {ok, Route}}, #state{name = Name} = State) ->
-    ok = barrel_p2p_raft_local:put(Name, route, Route),
-    {noreply, reply({ok, Route}, State#state{failing_since = undefined})};
+handle_info({surveyed, {ok, Group, Route}}, #state{name = Name} = State) ->
+    ok = barrel_p2p_raft_local:put(Name, route, {Group, Route}),
+    case barrel_p2p_raft_local:route(Name) of
+        %% this node has learned of a successor during the survey
+        undefined -> handle_info(survey, State);
+        _Current -> {noreply, reply({ok, Route}, State#state{failing_since = undefined})}
+    end;
 handle_info({surveyed, {error, Reason}}, #state{name = Name} = State) ->
     ok = barrel_p2p_raft_local:put(Name, route, undefined),
     Now = barrel_p2p_time:now_ms(),
@@ -84,7 +88,7 @@ handle_info(Message, State) ->
 
 find_route(Name) ->
     case {barrel_p2p_raft_survey:run(Name, leader), barrel_p2p_mode:is_task()} of
-        {#{leader := {_, _} = Leader, log := #{term := Term}}, _} -> {ok, {Leader, Term}};
+        {#{group := Group, leader := {_, _} = Leader, log := #{term := Term}}, _} -> {ok, Group, {Leader, Term}};
         {_View, true} -> {error, unnamed};
         {View, false} -> barrel_p2p_raft_view:status(View)
     end.

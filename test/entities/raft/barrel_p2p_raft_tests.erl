@@ -38,6 +38,33 @@ an_invalid_option_is_named_test() ->
     ?assertEqual({error, {invalid_option, Store}}, barrel_p2p_entity:start_link(Entities)).
 
 %%%===================================================================
+%%% Routes
+%%%===================================================================
+
+%% The replaced group answers until its servers have retired.
+a_survey_that_began_before_a_restore_gives_no_route_test_() ->
+    test_vm:test(["-pa", filename:dirname(code:which(?MODULE))], fun(Vm) ->
+        test_vm:call(Vm, erlang, apply, [fun end_surveys_after_a_restore/0, []])
+    end).
+
+end_surveys_after_a_restore() ->
+    ok = barrel_p2p_rows:create(barrel_p2p_raft_local),
+    Replaced = [[{old, a@h}]],
+    Successor = [[{new, b@h}] | Replaced],
+    {ok, Locator} = barrel_p2p_raft_locator:start_link(shop),
+    EndSurvey = fun([[Leader] | _] = Group) ->
+        Locator ! {surveyed, {ok, Group, {Leader, 1}}},
+        _ = sys:get_state(Locator),
+        barrel_p2p_raft_local:route(shop)
+    end,
+    ok = barrel_p2p_raft_local:learn(shop, #{group => Replaced, servers => []}),
+    ?assertEqual({{old, a@h}, 1}, EndSurvey(Replaced)),
+    ok = barrel_p2p_raft_local:learn(shop, #{group => Successor, servers => []}),
+    ?assertEqual(undefined, barrel_p2p_raft_local:route(shop)),
+    ?assertEqual(undefined, EndSurvey(Replaced)),
+    ok = gen_server:stop(Locator).
+
+%%%===================================================================
 %%% Errors
 %%%===================================================================
 
