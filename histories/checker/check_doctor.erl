@@ -138,6 +138,8 @@ causes() ->
         {{any, [clock, held_clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, clock_not_followed]},
         {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
         {{any, [fatal_job]}, 0, [queue_job_deaths]},
+        %% `check_jobs' demands that they have hit the job itself
+        {three_kills, ?FOR_EVER, [queue_job_deaths]},
         {{any, [bad_reminders]}, 0, [queue_set_aside, queue_node_failing]},
         {{any, [bad_version, busy]}, ?FAILURE_MS, [children_failing, moves_stuck]}
     ].
@@ -177,6 +179,8 @@ holds(disputed_token, _Host, From, To, History) ->
     had([token], From, To, History) andalso had([clock], From, To, History);
 holds(slow_syncs, _Host, From, To, #history{plan = #{delays := [_, SyncUs, _]}} = History) ->
     SyncUs >= ?SLOW_SYNC_US orelse had([slow_disk], From, To, History);
+holds(three_kills, _Host, From, To, History) ->
+    length(check_timeline:find([kill], From, To, History)) >= 3;
 holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
 holds(expired_removals, _Host, _From, To, History) ->
