@@ -40,13 +40,18 @@ defmodule Repo do
 
   defp execute(connection, statement, parameters) do
     with {:ok, _, _, _} <- pgsql(:prepare, [connection, "", statement]),
-         {:ok, {_command, rows}} <- pgsql(:execute, [connection, "", parameters]) do
+         {:ok, {_command, rows}} <- run_prepared(connection, parameters) do
       {:ok, %{rows: to_values(rows)}}
     else
       {:error, fields} ->
         postgres = %{code: @codes[fields[:code]], pg_code: fields[:code]}
         {:error, %Error{message: fields[:message], postgres: postgres}}
     end
+  end
+
+  # `:pgsql.execute/3` gives up after 5 s, which a row of megabytes can take on a busy machine.
+  defp run_prepared(connection, parameters) do
+    :gen_server.call(connection, {:execute, {"", parameters}}, :infinity)
   end
 
   # The driver sends a charlist as text, and knows no arrays.
