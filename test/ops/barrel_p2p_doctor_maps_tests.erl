@@ -48,12 +48,16 @@ every_limit_that_keeps_entries_from_a_node_is_an_error_test() ->
 
 a_return_is_an_error_until_its_keys_are_settled_test() ->
     Return = #{map => m, node => <<"c\e@host">>, since_ms => 0, at_ms => 0, count => 2, keys => [a, {b, 1}]},
-    Findings = fun(NowMs, One) -> barrel_p2p_doctor_map_returns:findings(#{now_ms => NowMs, returns => [One]}) end,
+    Findings = fun(NowMs, One) ->
+        barrel_p2p_doctor_map_returns:findings(#{now_ms => NowMs, returns => [One], entity_maps => [states]})
+    end,
     [#{id := map_removals_missed, level := error, what := What}] = Findings(3600000, Return),
     ?assertMatch({match, _}, re:run(What, "^c[^\e]+@host has returned .* 2 keys .* such as a, {b,1}")),
     Settled = Return#{count := 0, keys := []},
     ?assertMatch([#{level := error}], Findings(1000, Settled)),
-    ?assertEqual([], Findings(3600000, Settled)).
+    ?assertEqual([], Findings(3600000, Settled)),
+    [#{level := error, what := OfEntities}] = Findings(3600000, Settled#{map := states}),
+    ?assertMatch({match, _}, re:run(OfEntities, "since 1970-01-01T00:00:00Z; an entity .* may be back")).
 
 findings(Used) ->
     [{Id, Level} || #{id := Id, level := Level} <- barrel_p2p_doctor_maps:findings(#{m => stats(Used)})].
