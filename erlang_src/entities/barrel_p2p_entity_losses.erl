@@ -126,7 +126,7 @@ handle_info({timeout, Timer, log}, #state{timer = Timer, unlogged = []} = State)
     ok = log_total(State),
     {noreply, State#state{count = 0, timer = undefined}};
 handle_info({timeout, Timer, log}, #state{timer = Timer, spec = Spec, unlogged = Unlogged} = State) ->
-    {Keys, Later} = split_keys(Unlogged),
+    {Keys, Later} = barrel_p2p_batch:take(?LINES, Unlogged),
     lists:foreach(fun(Key) -> barrel_p2p_entity_stats:log_loss(Spec, Key, unread_write) end, Keys),
     {noreply, schedule_log(State#state{unlogged = Later})};
 handle_info(Message, State) ->
@@ -166,10 +166,6 @@ add_to_report(Keys, #state{spec = Spec, unlogged = Unlogged, count = Count} = St
         [] -> schedule_log(Added);
         _ -> Added
     end.
-
-split_keys(Keys) ->
-    First = lists:sublist(Keys, ?LINES),
-    {First, lists:nthtail(length(First), Keys)}.
 
 schedule_log(#state{unlogged = []} = State) ->
     State#state{timer = erlang:start_timer(?QUIET_MS, self(), log)};

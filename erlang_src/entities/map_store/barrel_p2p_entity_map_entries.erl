@@ -48,9 +48,9 @@ read(Spec, Key) ->
 map_versions(_Fun, [], _Spec) ->
     [];
 map_versions(Fun, Keys, Spec) ->
-    Batch = lists:sublist(Keys, ?READ_BATCH),
+    {Batch, Later} = barrel_p2p_batch:take(?READ_BATCH, Keys),
     Results = [Fun(Key, Versions) || {Key, {_Status, Versions}} <- read_batch(Spec, Batch, below_highest)],
-    Results ++ map_versions(Fun, lists:nthtail(length(Batch), Keys), Spec).
+    Results ++ map_versions(Fun, Later, Spec).
 
 read(Spec, Key, Stamps) ->
     [{_Key, Result}] = read_batch(Spec, [Key], Stamps),

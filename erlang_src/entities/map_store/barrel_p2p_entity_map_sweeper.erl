@@ -168,7 +168,7 @@ find_partition(Index, #{name := Name, partitions := Size}) ->
 remove_all([], _Situation, _Spec) ->
     ok;
 remove_all(Removals, Situation, Spec) ->
-    {Batch, Later} = take_batch(?REMOVAL_BATCH, Removals),
+    {Batch, Later} = barrel_p2p_batch:take(?REMOVAL_BATCH, Removals),
     case select_stable(Batch, Situation, Spec) of
         [] ->
             ok;
@@ -210,7 +210,7 @@ load_all(Keys, #{start_timeout := Ms} = Spec) ->
 load_synced([], Spec) ->
     barrel_p2p_entity_spec:publish(synced_keys, [], Spec);
 load_synced(Keys, #{start_timeout := Ms} = Spec) ->
-    {Batch, Later} = take_batch(?LOAD_BATCH, Keys),
+    {Batch, Later} = barrel_p2p_batch:take(?LOAD_BATCH, Keys),
     ok = barrel_p2p_entity_spec:publish(synced_keys, Batch, Spec),
     Requests = lists:flatmap(fun(Key) -> request_load(Key, Spec) end, Batch),
     Deadline = {abs, barrel_p2p_time:deadline(Ms)},
@@ -222,10 +222,6 @@ request_load(Key, Spec) ->
         {ok, Partition} -> [gen_server:send_request(Partition, {entity, Key, load})];
         error -> []
     end.
-
-take_batch(Size, List) ->
-    Batch = lists:sublist(List, Size),
-    {Batch, lists:nthtail(length(Batch), List)}.
 
 %%%===================================================================
 %%% Expiry
