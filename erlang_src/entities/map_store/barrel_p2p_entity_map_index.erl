@@ -272,11 +272,12 @@ note_change(Key, #state{changed = Changed} = State) ->
 
 %% Runs before the version is in the index.
 handle_write({Key, Fence, Kind} = Row, #state{spec = Spec, index = Index} = State) when Kind =/= receipt ->
-    case ets:lookup(Index, Key) of
+    Rows = ets:lookup(Index, Key),
+    case Rows of
         [Other] when Other =/= Row -> ok = barrel_p2p_entity_map_ledger:note_versions(Spec, Key, several);
         _NoSecond -> ok
     end,
-    ok = complete_key(Key, Fence, Kind, State),
+    ok = complete_key(Row, Rows, State),
     case is_own(Spec, Key, Fence) of
         true -> ok;
         false -> announce(Key, Spec)
@@ -347,10 +348,11 @@ check_loss(Key, Fence, Rows, #state{incomplete = Incomplete} = State) ->
             ok
     end.
 
-complete_key(_Key, Initial, _Kind, _State) when Initial =< 0 ->
+%% `Rows' are those that the key had before this one.
+complete_key({_Key, Initial, _Kind}, _Rows, _State) when Initial =< 0 ->
     ok;
-complete_key(Key, Fence, state, #state{spec = Spec, index = Index, incomplete = Incomplete}) ->
-    case has_state(ets:lookup(Index, Key)) of
+complete_key({Key, Fence, state}, Rows, #state{spec = Spec, index = Index, incomplete = Incomplete}) ->
+    case has_state(Rows) of
         true ->
             ok;
         false ->
@@ -358,7 +360,7 @@ complete_key(Key, Fence, state, #state{spec = Spec, index = Index, incomplete = 
             true = ets:delete(Incomplete, Key),
             barrel_p2p_entity_map_ledger:add(Spec, Key, Fence)
     end;
-complete_key(Key, Fence, deleted, #state{incomplete = Incomplete} = State) ->
+complete_key({Key, Fence, deleted}, _Rows, #state{incomplete = Incomplete} = State) ->
     case ets:lookup(Incomplete, Key) of
         [{_, Lost}] when Lost < Fence -> forget_key(Key, State);
         _ -> ok
