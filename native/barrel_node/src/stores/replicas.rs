@@ -69,27 +69,25 @@ impl Replicas {
         };
         let map = Topic(u64::from_be_bytes(name));
         let replicas = self.by_map.entry(map).or_default();
-        if let Ok(stamp) = opened_at
-            && replicas.insert(origin, (stamp, pair.clone())).is_none()
-        {
-            return RegistryChange::NewReplica {
-                map,
-                replica: origin,
-            };
-        }
-        if opened_at.is_err() {
-            replicas.remove(&origin);
-        }
-        if replicas.is_empty() {
-            self.by_map.remove(&map);
-        }
         match opened_at {
-            Err(cause) => RegistryChange::LostReplica {
-                map,
-                replica: origin,
-                cause,
+            Ok(stamp) => match replicas.insert(origin, (stamp, pair.clone())) {
+                None => RegistryChange::NewReplica {
+                    map,
+                    replica: origin,
+                },
+                Some(_) => RegistryChange::Nothing,
             },
-            Ok(_) => RegistryChange::Nothing,
+            Err(cause) => {
+                replicas.remove(&origin);
+                if replicas.is_empty() {
+                    self.by_map.remove(&map);
+                }
+                RegistryChange::LostReplica {
+                    map,
+                    replica: origin,
+                    cause,
+                }
+            }
         }
     }
 

@@ -186,7 +186,10 @@ impl Syncs {
 
     /// Sends a replica the absences that it has not got yet. A full queue leaves that to the next sync.
     pub(super) fn send_absences(&mut self, cx: &mut Context, map: Topic, peer: NodeId) {
-        let Some(store) = cx.map(map).filter(|store| store.absences().is_untold(peer)) else {
+        let Some(store) = cx
+            .map(map)
+            .filter(|store| store.absences().needs_list(peer))
+        else {
             return;
         };
         // The disk may have had more, of which the next review drops the surplus.
@@ -200,7 +203,7 @@ impl Syncs {
             self.outputs
                 .push(SyncOutput::Send(peer, Class::Repair, frame));
         }
-        cx.update_absences(map, |absences| absences.handle_told(peer));
+        cx.update_absences(map, |absences| absences.handle_list_sent(peer));
     }
 
     /// Merges the absences that a peer has sent.

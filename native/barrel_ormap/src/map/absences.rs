@@ -91,7 +91,7 @@ struct Replica {
     away_since_ms: Option<u64>,
     has_missed: bool,
     /// The [`Absences::version`] that it was sent on its current link.
-    told: u64,
+    sent_version: u64,
 }
 
 impl Replica {
@@ -101,7 +101,7 @@ impl Replica {
             confirmed_at: Duration::ZERO,
             away_since_ms: None,
             has_missed: false,
-            told: 0,
+            sent_version: 0,
         }
     }
 
@@ -237,7 +237,7 @@ impl Absences {
         match self.replicas.get_mut(&member) {
             Some(replica) if replica.is_away() => {
                 replica.standing = Standing::Unconfirmed;
-                replica.told = 0;
+                replica.sent_version = 0;
                 self.changed.insert(member);
                 self.report_return(now, member);
             }
@@ -321,22 +321,22 @@ impl Absences {
     }
 
     /// Whether a peer has yet to get the current list of [`Absences::iter`].
-    pub fn is_untold(&self, peer: NodeId) -> bool {
+    pub fn needs_list(&self, peer: NodeId) -> bool {
         let replica = self.replicas.get(&peer);
-        replica.is_some_and(|replica| replica.told != self.version)
+        replica.is_some_and(|replica| replica.sent_version != self.version)
     }
 
     /// Records that a peer was sent that list.
-    pub fn handle_told(&mut self, peer: NodeId) {
+    pub fn handle_list_sent(&mut self, peer: NodeId) {
         if let Some(replica) = self.replicas.get_mut(&peer) {
-            replica.told = self.version;
+            replica.sent_version = self.version;
         }
     }
 
     /// Handles the loss of the link to a peer, with the frames that were queued on it.
     pub fn handle_link_lost(&mut self, peer: NodeId) {
         if let Some(replica) = self.replicas.get_mut(&peer) {
-            replica.told = 0;
+            replica.sent_version = 0;
         }
     }
 
