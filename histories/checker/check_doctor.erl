@@ -138,8 +138,7 @@ causes() ->
         {{any, [clock, held_clock]}, ?CHANNEL_MS, [clock_skew, own_clock_skew, clock_not_followed]},
         {{any, [raft_change]}, ?STATE_MS, [raft_servers_differ, raft_even_voters]},
         {{any, [fatal_job]}, 0, [queue_job_deaths]},
-        %% `check_jobs' demands that they have hit the job itself
-        {{kills, 3}, ?FOR_EVER, [queue_job_deaths]},
+        {{deaths_in_one_job, 3}, 0, [queue_job_deaths]},
         {silent_runners, ?STATE_MS, [queue_job_withheld]},
         {{any, [bad_reminders]}, 0, [queue_set_aside, queue_node_failing]},
         {{any, [bad_version, busy]}, ?FAILURE_MS, [children_failing, moves_stuck]}
@@ -180,12 +179,14 @@ holds(disputed_token, _Host, From, To, History) ->
     had([token], From, To, History) andalso had([clock], From, To, History);
 holds(slow_syncs, _Host, From, To, #history{plan = #{delays := [_, SyncUs, _]}} = History) ->
     SyncUs >= ?SLOW_SYNC_US orelse had([slow_disk], From, To, History);
-holds({kills, Count}, _Host, From, To, History) ->
-    length(check_timeline:find([kill], From, To, History)) >= Count;
+holds({deaths_in_one_job, Count}, _Host, _From, To, History) ->
+    HasDied = fun(#run{result = Result, ended = Ended}) -> Result =:= died andalso Ended =< To end,
+    HasEnough = fun(Runs) -> length(lists:filter(HasDied, Runs)) >= Count end,
+    lists:any(HasEnough, maps:values(check_runs:by_key(History)));
 %% A job that has lost two VMs waits for one that may still run it.
 holds(silent_runners, Host, From, To, History) ->
     holds(silent_member, Host, From, To, History) andalso
-        (had([fatal_job], 0, To, History) orelse holds({kills, 2}, Host, 0, To, History));
+        holds({deaths_in_one_job, 2}, Host, From, To, History);
 holds(lost_states, _Host, From, To, History) ->
     check_log:may_have_lost_states(From, To, History);
 holds(expired_removals, _Host, _From, To, History) ->
