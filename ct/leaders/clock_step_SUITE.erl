@@ -105,7 +105,7 @@ start_fleet(Config, Count) ->
     ok = suite_hook:on_exit(Config, fun() -> token_fleet:stop(Fleet) end),
     Fleet.
 
-%% Waits until the time and the stamps of these nodes are ahead by about so many seconds.
+%% Waits until the time and the stamps of these nodes are ahead by about `Seconds'.
 await_time(Fleet, Nodes, Seconds) ->
     Expected = os:system_time(second) + Seconds,
     IsExpected = fun() ->

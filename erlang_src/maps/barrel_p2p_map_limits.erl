@@ -84,7 +84,7 @@ explain(removals) ->
         " node that is cut off now can bring removed keys back"};
 explain(missed_removals) ->
     {error, "may show removed keys, because a node has returned after their removals were forgotten",
-        "run barrel_p2p doctor on this node, which names that node and the keys to check"};
+        "run barrel_p2p doctor on this node, which names that node and says what to check"};
 explain(writes_full) ->
     {warning, "has refused writes with {error, full}",
         "remove entries, or divide them among several maps; if removals are refused, make the file"
