@@ -70,10 +70,19 @@ note_run(Queue, Key, Fence) ->
     Now = barrel_p2p_clock:now(millisecond),
     case IsOfSchedule andalso barrel_p2p_cron_times:read(Queue, Key, Now) of
         #{last := Last, next := Next} = Times when Last < Due, is_integer(Next) ->
+            store_last(Queue, Key, Due, Times);
+        _StoredOrOtherJob ->
+            ok
+    end.
+
+%% A time of a clock that was ahead is stored in its own slot, and must not replace the last one.
+store_last(Queue, Key, Due, #{early := Early} = Times) ->
+    case lists:member(Due, Early) of
+        true ->
+            ok;
+        false ->
             %% the map reports its limits and its disk, and the job must run anyway
             _ = barrel_p2p_cron_times:write(Queue, Key, Times#{last := Due}),
-            ok;
-        _StoredOrOtherJob ->
             ok
     end.
 

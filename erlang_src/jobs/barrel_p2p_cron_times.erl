@@ -4,7 +4,7 @@
 %%% @doc The two times that the map of reminders has for each cron key. Runs in the caller.
 %%%
 %%% A map key that was written with a clock far ahead does not replicate until that time. So a cron key
-%%% has several slots, and writers avoid those that were written in the future.
+%%% has several slots, and writers avoid those whose write or last job lies in the future.
 -module(barrel_p2p_cron_times).
 
 %% API
@@ -31,7 +31,9 @@
 read(Queue, Key, Now) ->
     Horizon = Now + barrel_p2p_config:get(max_clock_drift_ms),
     Rows = lists:flatmap(fun(Slot) -> read_slot(Queue, Key, Slot) end, ?SLOTS),
-    {Past, Future} = lists:partition(fun({_, WrittenAt, _, _}) -> WrittenAt =< Horizon end, Rows),
+    %% The clock may have gone back between the choice of `Time' and its write.
+    IsPast = fun({Time, WrittenAt, _, _}) -> max(Time, WrittenAt) =< Horizon end,
+    {Past, Future} = lists:partition(IsPast, Rows),
     Early = [Time || {Time, _, _, _} <- Future],
     Empty = #{last => 0, next => infinity, written_at => 0, early => Early, slot => 0},
     case {Past, ?SLOTS -- [Used || {_, _, _, Used} <- Future]} of

@@ -40,6 +40,8 @@ cron_test_() ->
         fun a_time_that_a_recurring_job_has_run_is_not_repeated/0,
         fun a_worker_with_a_wrong_clock_changes_nothing/0,
         fun a_schedule_continues_after_a_clock_was_ahead/0,
+        fun a_schedule_continues_if_the_clock_went_back_during_an_offer/0,
+        fun a_job_of_a_clock_that_was_ahead_changes_no_later_times/0,
         fun a_job_without_its_time_keeps_its_fence/0,
         fun a_job_that_has_run_without_its_time_is_not_created_again/0,
         fun a_bad_entry_fails_the_start_with_its_cause/0
@@ -242,6 +244,32 @@ a_schedule_continues_after_a_clock_was_ahead() ->
     lists:foreach(fun tick/1, [26, 50]),
     assert_no_job(),
     ?assertEqual({ok, Ahead}, barrel_p2p_map:get(?MAP, ?TIMES)).
+
+%% The owner has read the times before the step, and writes them after it.
+a_schedule_continues_if_the_clock_went_back_during_an_offer() ->
+    start_worker(#{}),
+    deploy(2, 12),
+    Ahead = os:system_time(millisecond) + ?DAY_MS,
+    Times = barrel_p2p_cron_times:read(q, key, Ahead),
+    _ = barrel_p2p_cron_times:write(q, key, Times#{last := Ahead, next := Ahead + ?DAY_MS}),
+    tick(26),
+    assert_one_run(),
+    tick(26),
+    assert_no_job().
+
+%% The job has kept the place of an earlier one, so it still begins after the step.
+a_job_of_a_clock_that_was_ahead_changes_no_later_times() ->
+    start_worker(#{}),
+    Ahead = os:system_time(millisecond) + ?DAY_MS,
+    _ = barrel_p2p_map:put(?MAP, ?TIMES, {1, Ahead, Ahead, Ahead + ?DAY_MS}),
+    tick(26),
+    Fence = end_run(ok),
+    await_end(),
+    ok = barrel_p2p_cron_owner:note_run(q, key, Fence + ((Ahead - hour(26)) bsl 16)),
+    tick(26),
+    assert_no_job(),
+    tick(50),
+    assert_one_run().
 
 %% A kill between the two writes leaves this state.
 a_job_without_its_time_keeps_its_fence() ->
