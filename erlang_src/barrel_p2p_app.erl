@@ -68,6 +68,8 @@ stop(State) ->
 
 -spec config_change(Changed :: list(), New :: list(), Removed :: [atom()]) -> ok.
 config_change(_Changed, _New, Removed) ->
+    %% this runs in the application controller, which the hooks must call
+    _ = barrel_p2p_spawn:unlinked(fun barrel_p2p_vm_stop:install_hooks/0),
     barrel_p2p_safeguard:upgraded(Removed).
 
 %%%===================================================================
@@ -102,6 +104,7 @@ start_processes() ->
             ok = barrel_p2p_settings:record_start_values(),
             case start_supervisor() of
                 {ok, Pid} ->
+                    ok = barrel_p2p_vm_stop:install_hooks(),
                     barrel_p2p_endpoint_report:opened(notice),
                     ok = await_started(barrel_p2p_time:deadline(?START_MS)),
                     ok = barrel_p2p_node_dir:record_origin(),

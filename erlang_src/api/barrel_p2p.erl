@@ -984,7 +984,7 @@ drain(Options) ->
 %% @doc Ends draining. Other nodes find the services of this node again, and it can become ready.
 -spec undrain() -> ok.
 undrain() ->
-    barrel_p2p_drain:cancel().
+    barrel_p2p_drain:undrain().
 
 %% @doc Sets the minimum level that this library logs, in Erlang and Rust. It takes effect immediately.
 %%

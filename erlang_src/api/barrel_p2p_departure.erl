@@ -7,7 +7,7 @@
 -module(barrel_p2p_departure).
 
 %% API
--export([prepare_stop/0, leave/0, open_work/0, copy_maps/2]).
+-export([begin_stop/1, start_first_copy/0, prepare_stop/0, leave/0, open_work/0, copy_maps/2]).
 
 -export_type([work/0, copies/0]).
 
@@ -32,6 +32,26 @@
 -define(FUTURE_MS, 5000).
 %% A wait that has not ended this long after its deadline is held up by a process of the library.
 -define(OVERDUE_MS, 1000).
+
+%% @doc Begins the retirement and the first copy for a VM that is going to stop. Once the stop has
+%% `begun', work also moves to the nodes that stay. Does not wait.
+-spec begin_stop(signalled | begun) -> ok.
+begin_stop(Stage) ->
+    try barrel_p2p_lifecycle:report({stop, Stage}) of
+        ok ->
+            ok = barrel_p2p_coordination:refresh(),
+            start_first_copy()
+    catch
+        %% the application is not running
+        error:badarg -> ok
+    end.
+
+%% @doc Has the maps copied to a node that stays, in case this node is killed before its work has
+%% ended. Does not wait.
+-spec start_first_copy() -> ok.
+start_first_copy() ->
+    _ = barrel_p2p_spawn:if_possible(fun() -> spawn(fun make_first_copy/0) end),
+    ok.
 
 %% @doc Sets the status of this node to `left' for good, and waits until other nodes have its work and its maps.
 -spec prepare_stop() -> ok.
@@ -87,6 +107,15 @@ await_copies(Deadline, MayGiveUp) ->
 %%% Internal
 %%%===================================================================
 
+make_first_copy() ->
+    IsCancelled = fun() -> barrel_p2p_lifecycle:departure() =:= none end,
+    try
+        copy_maps(barrel_p2p_time:deadline(?EXTRA_MS), IsCancelled)
+    catch
+        %% the application has stopped
+        error:badarg -> #{}
+    end.
+
 hand_over_and_leave(Sup) ->
     %% the application of the caller would kill this process when it stops
     {group_leader, Leader} = process_info(Sup, group_leader),
@@ -102,6 +131,7 @@ hand_over_and_leave(Sup) ->
 %% Children close streams while they stop, so the streams come last. A reader that never reads must
 %% not use up the time of a long job.
 finish_work() ->
+    ok = start_first_copy(),
     #{job_ms := JobMs} = barrel_p2p_reminder_server:counts(),
     Deadline = add_ms(barrel_p2p_time:now_ms() + ?EXTRA_MS, max(JobMs, barrel_p2p_ownership:stop_ms())),
     ok = hand_over(barrel_p2p_directory:members(), Deadline, 0),

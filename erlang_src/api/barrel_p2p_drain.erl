@@ -14,7 +14,7 @@
 -module(barrel_p2p_drain).
 
 %% API
--export([drain/1, start/3, cancel/0]).
+-export([drain/1, undrain/0, start/3, cancel/0]).
 %% Internal: runs in one process per node
 -export([calls_from/1]).
 
@@ -56,6 +56,18 @@ drain_until(Deadline, States) ->
             wait(Deadline, ?FIRST_PAUSE_MS)
     end.
 
+%% @doc Ends a drain, and the departure after a SIGTERM whose handler has not stopped the VM.
+-spec undrain() -> ok.
+undrain() ->
+    case barrel_p2p_lifecycle:departure() of
+        stop ->
+            ok = barrel_p2p_lifecycle:report({stop, none}),
+            ok = barrel_p2p_coordination:refresh(),
+            cancel();
+        _ ->
+            cancel()
+    end.
+
 %% @doc Begins to drain. Waits only until the names of this node are withdrawn.
 -spec start(request | expiry, keep_states | discard_states, barrel_p2p_time:deadline()) -> ok.
 start(Cause, States, Deadline) ->
@@ -63,6 +75,7 @@ start(Cause, States, Deadline) ->
     ok = barrel_p2p_raft_health:update_channels(),
     ok = barrel_p2p_lifecycle:report({drain, Cause}),
     ok = barrel_p2p_coordination:refresh(),
+    ok = barrel_p2p_departure:start_first_copy(),
     ok = barrel_p2p_streams:publish_tags(),
     ok = barrel_p2p_registry:withdraw(barrel_p2p_time:time_left(Deadline)),
     ok = barrel_p2p_entries:withdraw(barrel_p2p_time:time_left(Deadline)).

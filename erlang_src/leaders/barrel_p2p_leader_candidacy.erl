@@ -251,7 +251,7 @@ is_unwilling(Args) ->
     case node_status(Args) of
         left -> true;
         joining when is_map_key(tenured, Args) -> true;
-        _ -> barrel_p2p_lifecycle:is_draining()
+        _ -> barrel_p2p_lifecycle:is_handing_over()
     end.
 
 node_status(Args) ->

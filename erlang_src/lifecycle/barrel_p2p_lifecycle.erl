@@ -15,6 +15,7 @@
 
 %% What the node may do
 -export([state/0, can_work/0, can_start/0, epoch/0, is_draining/0, drain_cause/0, was_ready/1]).
+-export([departure/0, is_handing_over/0]).
 %% What it waits for
 -export([reasons/0, is_refused/0, is_outside/0, waits_for/0, missing_members/0, majority_wait/0]).
 -export([older_nodes/0, awaited_upgrades/0]).
@@ -34,6 +35,8 @@
     can_start :: boolean(),
     epoch :: {ok, pos_integer()} | waiting,
     drain_cause :: barrel_p2p_lifecycle_machine:drain_cause(),
+    departure :: barrel_p2p_lifecycle_machine:departure(),
+    is_handing_over :: boolean(),
     machine :: barrel_p2p_lifecycle_machine:machine()
 }).
 
@@ -73,6 +76,17 @@ is_draining() ->
 -spec drain_cause() -> barrel_p2p_lifecycle_machine:drain_cause().
 drain_cause() ->
     read(#row.drain_cause, none).
+
+%% @doc Returns whether this node has been told to go, and so gives up its vote. Never raises.
+-spec departure() -> barrel_p2p_lifecycle_machine:departure().
+departure() ->
+    read(#row.departure, none).
+
+%% @doc Whether this node keeps only the work that no other node can take. It does so in a drain,
+%% and while the applications of a stopping VM stop. Never raises.
+-spec is_handing_over() -> boolean().
+is_handing_over() ->
+    read(#row.is_handing_over, false).
 
 %% @doc Whether a subject no longer counts for readiness.
 -spec was_ready(barrel_p2p_lifecycle_machine:subject()) -> boolean().
@@ -266,6 +280,8 @@ to_row(Version, Machine) ->
         can_start = barrel_p2p_lifecycle_machine:can_start(Machine),
         epoch = barrel_p2p_lifecycle_machine:epoch(Machine),
         drain_cause = barrel_p2p_lifecycle_machine:drain_cause(Machine),
+        departure = barrel_p2p_lifecycle_machine:departure(Machine),
+        is_handing_over = barrel_p2p_lifecycle_machine:is_handing_over(Machine),
         machine = Machine
     }.
 

@@ -29,11 +29,12 @@
 %% API
 -export([new/2, handle_event/3]).
 -export([state/1, can_work/1, can_start/1, epoch/1, drain_cause/1, has_joined/1, left/1]).
+-export([departure/1, is_handing_over/1]).
 -export([reasons/1, waits_for/1, missing_members/1, start_status/1, majority_wait/1]).
 -export([was_ready/2, may_await_renewals/1, contacts/1, older_nodes/1, awaited_upgrades/1]).
 
 -export_type([machine/0, event/0, effect/0, state/0, reason/0, wait/0, start_status/0]).
--export_type([drain_cause/0, subject/0, majority_wait/0, standing/0]).
+-export_type([drain_cause/0, subject/0, majority_wait/0, standing/0, departure/0]).
 
 -type phase() ::
     unnamed | searching | syncing | {applying, Request :: pos_integer()} | waiting | fetching
@@ -42,6 +43,10 @@
 -type role() :: returning | joining | leading | working.
 -type state() :: joining | syncing | working | draining | left | shut_out.
 -type drain_cause() :: none | request | expiry.
+-type departure() :: none | drain | stop.
+%% The stop of the VM. After SIGTERM it is `signalled', and a handler of the application may delay it.
+%% It has `begun' before the first application stops, and cannot be called off then.
+-type stop() :: none | signalled | begun.
 %% What counts for readiness only until the node has been ready once.
 -type subject() :: data | leases | cookie.
 -type timer() :: search | redial | other_contacts | sync | renewal.
@@ -71,6 +76,7 @@
     %% a caller begins or ends a stop or a leave
     | {leaving, 1 | -1}
     | {drain, drain_cause()}
+    | {stop, stop()}
     | {ready, subject()}.
 -type effect() ::
     %% the state, the epoch or the status of the start has changed; answer with `maps'
@@ -116,6 +122,7 @@
     left = false :: false | left | name_lost,
     leaving_callers = 0 :: non_neg_integer(),
     drain = none :: drain_cause(),
+    stop = none :: stop(),
     was_ready = [] :: [subject()],
     redial_ms :: pos_integer(),
     %% of the current event, newest first
@@ -184,7 +191,7 @@ state(#machine{phase = {shut_out, _}}) -> shut_out;
 state(#machine{phase = left}) -> left;
 state(#machine{leaving_callers = Callers}) when Callers > 0 -> left;
 state(#machine{role = Role}) when Role =:= joining; Role =:= returning -> joining;
-state(#machine{drain = Cause}) when Cause =/= none -> draining;
+state(#machine{drain = Cause, stop = Stop}) when Cause =/= none; Stop =:= begun -> draining;
 state(#machine{phase = complete, role = working}) -> working;
 state(#machine{}) -> syncing.
 
@@ -207,6 +214,18 @@ epoch(#machine{epoch = {ended, _}}) -> waiting.
 -spec drain_cause(machine()) -> drain_cause().
 drain_cause(#machine{drain = Cause}) ->
     Cause.
+
+%% @doc Returns whether the node has been told to go. A leave counts as a stop.
+-spec departure(machine()) -> departure().
+departure(#machine{phase = left}) -> stop;
+departure(#machine{leaving_callers = Callers, stop = Stop}) when Callers > 0; Stop =/= none -> stop;
+departure(#machine{drain = none}) -> none;
+departure(#machine{}) -> drain.
+
+%% @doc Whether the node drains, or its VM has begun to stop.
+-spec is_handing_over(machine()) -> boolean().
+is_handing_over(#machine{drain = Cause, stop = Stop}) ->
+    Cause =/= none orelse Stop =:= begun.
 
 %% @doc Whether the node has joined its contacts or found none, and has not left.
 -spec has_joined(machine()) -> boolean().
@@ -478,6 +497,10 @@ record_event({leaving, Change}, _Now, #machine{leaving_callers = Callers} = Mach
     Machine#machine{leaving_callers = Callers + Change};
 record_event({drain, Cause}, _Now, Machine) ->
     Machine#machine{drain = Cause};
+record_event({stop, _Stop}, _Now, #machine{stop = begun} = Machine) ->
+    Machine;
+record_event({stop, Stop}, _Now, Machine) ->
+    Machine#machine{stop = Stop};
 record_event({ready, Subject}, _Now, #machine{was_ready = Subjects} = Machine) ->
     Machine#machine{was_ready = lists:usort([Subject | Subjects])};
 record_event(timeout, Now, #machine{timers = Timers} = Machine) ->

@@ -191,7 +191,7 @@ publish(#state{placement = undefined} = State) ->
 publish(#state{entries = Entries, placement = Placement} = State) ->
     Entry = Placement#{
         working => barrel_p2p_lifecycle:can_work(),
-        draining => barrel_p2p_lifecycle:is_draining(),
+        draining => barrel_p2p_lifecycle:is_handing_over(),
         %% the previous release drops its agreed voters beside an entry without this key
         <<"agrees">> => true
     },

@@ -375,6 +375,35 @@ read(Function) ->
 choose(List) ->
     lists:nth(rand:uniform(length(List)), List).
 
+a_signal_is_a_departure_that_moves_no_work_and_can_be_called_off_test() ->
+    start_alone(),
+    event({drain, request}),
+    ?assertEqual({drain, draining, true}, read_departure()),
+    event({drain, none}),
+    event({stop, signalled}),
+    ?assertEqual({stop, working, false}, read_departure()),
+    event({stop, none}),
+    ?assertEqual({none, working, false}, read_departure()).
+
+a_stop_that_has_begun_is_final_and_lets_the_node_work_test() ->
+    start_alone(),
+    event({stop, begun}),
+    lists:foreach(fun event/1, [{stop, signalled}, {stop, none}, {drain, request}, {drain, none}]),
+    ?assertEqual({stop, draining, true}, read_departure()),
+    ?assertEqual({true, none}, {read(can_start), read(drain_cause)}).
+
+a_leave_is_a_stop_until_the_node_joins_again_test() ->
+    start_alone(),
+    event({leaving, 1}),
+    ?assertEqual(stop, read(departure)),
+    lists:foreach(fun event/1, [leave, {leaving, -1}]),
+    ?assertEqual(stop, read(departure)),
+    lists:foreach(fun event/1, [{join, accepted}, joined]),
+    ?assertEqual(none, read(departure)).
+
+read_departure() ->
+    {read(departure), read(state), read(is_handing_over)}.
+
 an_unknown_event_is_reported_and_changes_nothing_test() ->
     Settings = #{min_members => 1, contacts => [b@h], contact_retry_ms => 1000},
     Machine = barrel_p2p_lifecycle_machine:new(named, Settings),
