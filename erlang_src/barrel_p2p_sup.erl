@@ -12,6 +12,7 @@
 %%%   barrel_p2p_data_migration  brings the files of earlier releases to the current format
 %%%   coordination             a restarter
 %%%     barrel_p2p_coordination_sup  leadership, placement and reminders
+%%%   barrel_p2p_deaths        keeps the evidence that members have ended
 %%%   barrel_p2p_events        sends neighbour and member events to subscribers
 %%%   barrel_p2p_plumtree      sends broadcasts to subscribers
 %%%   barrel_p2p_registry      monitors local services and sends service events
@@ -63,6 +64,7 @@
     barrel_p2p_child_slots,
     barrel_p2p_cron_timer,
     barrel_p2p_data_migration,
+    barrel_p2p_deaths,
     barrel_p2p_job_quorum,
     barrel_p2p_lost_holders,
     barrel_p2p_queue,
@@ -124,6 +126,7 @@ init([]) ->
         worker(barrel_p2p_entries),
         worker(barrel_p2p_data_migration),
         restarter(coordination, supervisor(barrel_p2p_coordination_sup)),
+        worker(barrel_p2p_deaths),
         worker(barrel_p2p_events),
         worker(barrel_p2p_plumtree),
         worker(barrel_p2p_registry),

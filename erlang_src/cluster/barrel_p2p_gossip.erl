@@ -387,7 +387,7 @@ start_gossip({ok, Handle}, State) ->
             Remedy = "raise the limit of threads (pids.max, TasksMax, ulimit -u); the node retries by itself",
             _ = State#state.retry =:= undefined andalso
                 barrel_p2p_log:report(error, "the gossip cannot be started", #{reason => Reason, remedy => Remedy}),
-            ok = barrel_p2p_directory:clear(),
+            ok = clear_directory(),
             set_handle(undefined, State#state{retry = erlang:start_timer(?RETRY_START_MS, self(), start_gossip)})
     end;
 start_gossip({error, closed}, #state{standalone = true, handle = Standalone} = State) when Standalone =/= undefined ->
@@ -396,11 +396,15 @@ start_gossip({error, closed}, State) ->
     start_standalone(State).
 
 start_standalone(State) ->
-    ok = barrel_p2p_directory:clear(),
+    ok = clear_directory(),
     {ok, Handle} = barrel_p2p_nif:node_alone(own_name(), self()),
     ok = barrel_p2p_nif:gossip_start(Handle, gossip_options(standalone)),
     Started = set_handle(Handle, State),
     update_lifecycle({remembered, []}, expire_unconfirmed(Started#state{standalone = true})).
+
+clear_directory() ->
+    ok = barrel_p2p_directory:clear(),
+    barrel_p2p_deaths:notify(cleared).
 
 set_handle(Handle, State) ->
     handle_restart(State#state{handle = Handle, standalone = false}).
@@ -425,7 +429,7 @@ reply_to_writers(Answer, #state{writes = Writes} = State) ->
 rejoin(#state{handle = Handle, joiners = Joiners} = State) ->
     _ = barrel_p2p_nif:gossip_remembered(Handle, ?REMEMBERED_ID),
     Known = barrel_p2p_directory:contacts(?MAX_REJOINS),
-    ok = barrel_p2p_directory:clear(),
+    ok = clear_directory(),
     case has_left() of
         true ->
             _ = barrel_p2p_nif:gossip_leave(Handle),
@@ -461,6 +465,7 @@ join_all(Contacts, #state{handle = Handle, standalone = Standalone} = State) ->
 remove_member(Node, Fate, #state{former = Former} = State) ->
     Record = barrel_p2p_directory:lookup(Node),
     ok = barrel_p2p_directory:delete(Node, Fate),
+    ok = barrel_p2p_deaths:notify({gone, atom_to_binary(Node)}),
     ok = barrel_p2p_dist_ctrl:wake(Node),
     case Record of
         {ok, #{addresses := [Address | _]}} when Fate =/= gone ->
@@ -564,6 +569,7 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
     State;
 handle_event({reported_dead, Name, Incarnation}, State) ->
     ok = barrel_p2p_dist_watch:handle_death_report(node_of(Name), Incarnation),
+    ok = barrel_p2p_deaths:notify({vacancy, {Name, Incarnation}}),
     State;
 handle_event({questioned, Name}, State) ->
     case node_of(Name) of
@@ -651,8 +657,11 @@ put_member(Node, Member) ->
     Before = barrel_p2p_directory:lookup(Node),
     ok = barrel_p2p_directory:put(Node, Member),
     case Before of
-        {ok, Member} -> ok;
-        _ -> barrel_p2p_dist_ctrl:wake(Node)
+        {ok, Member} ->
+            ok;
+        _ ->
+            ok = barrel_p2p_deaths:put_member(Node, Member),
+            barrel_p2p_dist_ctrl:wake(Node)
     end.
 
 %% A node without neighbours gets no suspicions.
