@@ -57,6 +57,7 @@ production_is_ready_only_in_its_cluster(Config) ->
     A = start(boot(Config, a, 1, Variables, [{mode, production}])),
     Missing = lists:sort(lists:map(fun list_to_binary/1, tl(Hosts))),
     cluster:await_equal(A, {barrel_p2p, ready, []}, {error, [{no_majority, {contacts, Missing}}]}, ?WAIT_MS),
+    %% without a node_dir, the third contact has no data
     await_working([A, start(boot(Config, b, 2, Variables, [{mode, production}]))]).
 
 production_waits_for_its_contacts_after_a_first_try(Config) ->
@@ -68,7 +69,8 @@ production_waits_for_its_contacts_after_a_first_try(Config) ->
     Missing = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, Machine)]) || Machine <- [2, 3]],
     majority_nodes:assert_waits(A, began_alone, Missing),
     B = majority_nodes:start(Config, b, 2, [{mode, production}]),
-    await_working([A, B]),
+    majority_nodes:assert_waits(A, began_alone, tl(Missing)),
+    await_working([A, B, majority_nodes:start(Config, c, 3, [{mode, production}])]),
     assert_carts(B, [first_try]).
 
 production_names_a_name_that_exists_twice(Config) ->

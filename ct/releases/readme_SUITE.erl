@@ -186,7 +186,7 @@ follow_unit(Config, Command) ->
     Port = start(Config, web3, [AsService, Start]),
     Tool = [AsUser, Root, "/srv/my_app/bin/barrel_p2p "],
     %% The directory is empty, and the contacts have stopped.
-    await_output(Config, web3, ["(", Tool, "ready) || true"], "half of its contacts.*force-start"),
+    await_output(Config, web3, ["(", Tool, "ready) || true"], "waits for its contacts.*force-start"),
     run(Config, web3, [Tool, "force-start"]),
     await_output(Config, web3, [Tool, "ready"], "ready +true"),
     PrintPid = ["LANG=C.UTF-8 TMPDIR=", Root, " ", Root, "/srv/my_app/bin/my_app pid"],

@@ -209,8 +209,7 @@ the_stored_voters_are_awaited(Config) ->
     lists:foreach(AssertWaits, Early),
     majority_nodes:await_working(Early ++ lists:map(Start, Awaited)).
 
-%% Two nodes are a majority of the contacts, but wait for a third that has stopped last. After a kill
-%% of all nodes, any two begin.
+%% Two nodes wait for a third that has stopped last. After a kill of all nodes, any two begin.
 order_of_start("c83933a") -> {[a, b], [c]};
 order_of_start(_Killed) -> {[a], [b, c]}.
 

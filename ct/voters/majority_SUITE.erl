@@ -15,7 +15,7 @@
 %% Cases
 -export([
     a_single_instance_starts_and_is_deployed_with_its_disk/1,
-    a_new_cluster_begins_with_two_of_three_contacts/1,
+    empty_nodes_wait_for_the_contact_that_has_the_data/1,
     only_coordination_waits_until_force_start/1
 ]).
 
@@ -27,7 +27,7 @@ suite() ->
 all() ->
     [
         a_single_instance_starts_and_is_deployed_with_its_disk,
-        a_new_cluster_begins_with_two_of_three_contacts,
+        empty_nodes_wait_for_the_contact_that_has_the_data,
         only_coordination_waits_until_force_start
     ].
 
@@ -46,16 +46,20 @@ a_single_instance_starts_and_is_deployed_with_its_disk(Config) ->
     [New] = start_all(Config, [new], Env),
     assert_carts(New, [tea]).
 
-a_new_cluster_begins_with_two_of_three_contacts(Config) ->
+empty_nodes_wait_for_the_contact_that_has_the_data(Config) ->
     Env = [named_contacts(Config, [a, b, c])],
-    A = start(Config, a, 1, Env),
-    assert_waits(A, contacts, ["b@127.0.0.1", "c@127.0.0.1"]),
-    B = start(Config, b, 2, Env),
-    await_working([A, B]),
+    [A, B, C] = start_all(Config, [a, b, c], Env),
     add(A, tea),
+    lists:foreach(fun majority_nodes:stop/1, [A, B, C]),
+    lists:foreach(fun(Machine) -> majority_nodes:wipe(Config, Machine) end, [1, 2]),
+    A = start(Config, a, 1, Env),
+    assert_waits(A, contacts, [B, C]),
+    B = start(Config, b, 2, Env),
+    lists:foreach(fun(Node) -> assert_waits(Node, contacts, [C]) end, [A, B]),
+    tool(Config, B, ["ready"], 1, "does not reach c@127.0.0.1"),
     C = start(Config, c, 3, Env),
     await_working([A, B, C]),
-    assert_carts(C, [tea]).
+    assert_carts(A, [tea]).
 
 only_coordination_waits_until_force_start(Config) ->
     Env = [named_contacts(Config, [a, b, c, d])],

@@ -165,7 +165,7 @@ force_start_takes_the_newest_data_that_is_reachable(Config) ->
     assert_carts(C, [A, B]).
 
 a_wait_outlasts_crashes(Config) ->
-    [A, B] = stop_in_turn(start_all(Config, [a, b])),
+    [A, B] = stop_in_turn(start_all(Config, [a, b], [contacts(Config, [1, 2])])),
     A = start(Config, a, 1),
     assert_waits(A, voters, [B]),
     Crash = fun(Name) ->
@@ -177,7 +177,7 @@ a_wait_outlasts_crashes(Config) ->
     assert_carts(A, [A, B]).
 
 an_application_that_adds_a_job_in_its_start_waits(Config) ->
-    [A, B] = start_all(Config, [a, b]),
+    [A, B] = start_all(Config, [a, b], [contacts(Config, [1, 2])]),
     ok = cluster:call(B, barrel_p2p_queue, add, [mail, report, stored, #{delay => timer:hours(1)}]),
     stop_in_turn([A, B]),
     A = start(Config, a, 1),
@@ -224,12 +224,12 @@ each_address_of_a_name_must_answer_before_a_founding(Config) ->
 %% As the names of the pods of a StatefulSet.
 a_name_without_an_address_is_a_missing_contact_beside_others(Config) ->
     {Dns, Defaults} = start_dns(Config, []),
-    Pods = [lists:concat(["dns:pod", N, ".test:", majority_nodes:port(Config, N)]) || N <- [1, 2, 3]],
+    Pods = [lists:concat(["dns:pod", N, ".test:", majority_nodes:port(Config, N)]) || N <- [1, 2]],
     Env = [{contact_nodes, Pods} | Defaults],
     Zone = #{{"pod1.test", a} => [{127, 0, 0, 1}]},
     ok = test_dns:set_zone(Dns, Zone),
     A = start(Config, a, 1, Env),
-    assert_waits(A, contacts, ["pod2.test", "pod3.test"]),
+    assert_waits(A, contacts, ["pod2.test"]),
     ok = test_dns:set_zone(Dns, Zone#{{"pod2.test", a} => [{127, 0, 0, 1}]}),
     await_working([A, start(Config, b, 2, Env)]),
     assert_carts(A, []).
@@ -256,7 +256,7 @@ a_node_that_is_no_voter_waits_and_is_not_awaited(Config) ->
     assert_carts(Db, [tea]).
 
 a_forgotten_disk_is_not_awaited(Config) ->
-    [A, B] = start_all(Config, [a, b]),
+    [A, B] = start_all(Config, [a, b], [contacts(Config, [1, 2])]),
     add(A, tea),
     cluster:kill(B),
     cluster:await_equal(A, {barrel_p2p_voters, absent, []}, {awaited, [atom_to_binary(B)]}, ?WAIT_MS),
@@ -266,7 +266,7 @@ a_forgotten_disk_is_not_awaited(Config) ->
     assert_carts(A, [tea]).
 
 a_node_that_leaves_and_rejoins_counts_again(Config) ->
-    [A, B] = start_all(Config, [a, b]),
+    [A, B] = start_all(Config, [a, b], [contacts(Config, [1, 2])]),
     add(A, tea),
     ok = cluster:call(B, barrel_p2p, leave, []),
     await_working([A]),

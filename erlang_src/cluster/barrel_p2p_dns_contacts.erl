@@ -30,7 +30,7 @@
     incomplete := boolean(),
     %% addresses that belong to no member, and why the last attempt failed
     failed := [{address(), Reason :: term()}],
-    %% while the node waits for a majority: what each name stands for, if its lookup has succeeded
+    %% with `{min_members, majority}': what each name stood for in its last successful lookup
     contacts => #{name() => [node() | address()]}
 }.
 -type outcome() :: {ok, node()} | {error, Reason :: term()}.
@@ -209,15 +209,15 @@ run_round(Names, #state{round = Last, attempts = Before, status = Logged} = Stat
         failed => [{Address, Reason} || Address <- Open, #{Address := {_, {error, Reason}}} <- [Attempts]]
     },
     ok = log_changes(Logged, Status),
-    Answered = maps:with([Name || {Name, #{failures := []}} <- Lookups], Found),
-    Counted = maybe_add_contacts(barrel_p2p_lifecycle:majority_wait(), Answered, Attempts, Status),
+    Counted = maybe_add_contacts(barrel_p2p_mode:min_members(), Found, Attempts, Status),
     #state{round = Last + 1, attempts = Attempts, found = Found, resolved = Resolved, status = Counted}.
 
-maybe_add_contacts(none, _Found, _Attempts, Status) ->
-    Status;
-maybe_add_contacts(_Wait, Found, Attempts, Status) ->
-    Members = members_by_address(Attempts),
-    Status#{contacts => maps:map(fun(_Name, Groups) -> to_contacts(lists:append(Groups), Members) end, Found)}.
+%% An unreachable member keeps its addresses, so that its contact does not count as a further node.
+maybe_add_contacts(majority, Found, Attempts, Status) ->
+    Members = maps:merge(maps:from_list(list_announced(unreachable)), members_by_address(Attempts)),
+    Status#{contacts => maps:map(fun(_Name, Groups) -> to_contacts(lists:append(Groups), Members) end, Found)};
+maybe_add_contacts(_Number, _Found, _Attempts, Status) ->
+    Status.
 
 %% A name may list each node in both address families, of which only one works.
 to_contacts(Addresses, Members) ->
@@ -245,16 +245,20 @@ not_members(Addresses, Attempts) ->
 %% DNS may list a member under an address that it does not announce, so earlier attempts count too.
 members_by_address(Attempts) ->
     Own = [{Address, node()} || Address <- barrel_p2p_addresses:announced()],
-    Announced = [
-        {Address, Node}
-     || {Node, #{status := up, addresses := Addresses}} <- barrel_p2p_directory:rows(), Address <- Addresses
-    ],
     Proven = [
         {Address, Node}
      || {Address, {_, {ok, Node}}} <- maps:to_list(Attempts),
         Node =:= node() orelse barrel_p2p_directory:is_member(Node)
     ],
-    maps:from_list(Announced ++ Own ++ Proven).
+    maps:from_list(list_announced(up) ++ Own ++ Proven).
+
+list_announced(Wanted) ->
+    [
+        {Address, Node}
+     || {Node, #{status := Status, addresses := Addresses}} <- barrel_p2p_directory:rows(),
+        Status =:= Wanted,
+        Address <- Addresses
+    ].
 
 find_paused(Round, Attempts) ->
     recently_left(Round, Attempts) ++ recently_unreachable(Round, Attempts).

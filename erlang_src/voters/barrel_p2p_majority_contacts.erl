@@ -3,63 +3,106 @@
 %%%
 %%% @doc Whether the contacts allow an empty node to found a cluster. The functions run in the caller.
 %%%
-%%% More than half of the contacts must have answered. A DNS name is one contact. It has answered only
-%%% when each of its addresses has, because the silent ones may be the cluster.
+%%% A silent contact may have the data of the cluster, so all contacts must have answered. That holds
+%%% whatever the application uses, because it may open its first map at any later time. Only contacts
+%%% that {@link barrel_p2p_lasting_dir} bars from storing need no more than a majority.
+%%%
+%%% A DNS name is one contact. It has answered when each of its addresses has.
 -module(barrel_p2p_majority_contacts).
 
 %% API
 -export([check/0, list_silent/0]).
+%% The pure rules
+-export([count/3, select_silent/2]).
+
+-export_type([contact/0]).
+
+%% The labels of the nodes or addresses that must answer for one contact.
+-type contact() :: [binary(), ...].
+
+%%%===================================================================
+%%% API
+%%%===================================================================
 
 %% @doc Returns what a founding waits for.
 -spec check() -> enough | barrel_p2p_lifecycle_machine:majority_wait().
 check() ->
     Refusals = barrel_p2p_lifecycle_contacts:refusals(barrel_p2p_lifecycle:contacts()),
-    Found = read_names(),
-    case {Refusals, barrel_p2p_contacts:unnamed() -- maps:keys(Found)} of
-        {[], []} -> count_contacts(barrel_p2p_contacts:names(), maps:to_list(Found));
+    Dns = barrel_p2p_lifecycle:dns(),
+    case {Refusals, list_unresolved(Dns)} of
+        {[], []} -> check_answers(barrel_p2p_contacts:names(), list_found(Dns));
         {[], Unresolved} -> {unresolved, lists:map(fun label/1, Unresolved)};
         {_, _} -> {refusing, [label(Contact) || {Contact, _Reason} <- Refusals]}
     end.
 
-%% @doc Returns the labels of the contacts that a founding does without. They could found a cluster with
-%% one of its nodes, so they count as missing voters for the first value.
+%% @doc Applies {@link select_silent/2} to the contacts and the members of this node.
 -spec list_silent() -> [binary()].
 list_silent() ->
-    Contacts = list_contacts(barrel_p2p_contacts:names(), maps:to_list(read_names())),
-    case has_most(Contacts) of
-        true -> [label(First) || [First | _] <- list_missing(Contacts)];
+    Contacts = to_contacts(barrel_p2p_contacts:names(), list_found(barrel_p2p_lifecycle:dns())),
+    Listed = [Node || {Node, _Member} <- barrel_p2p_directory:rows()],
+    Known = [node() | Listed] ++ barrel_p2p_remembered:absent(),
+    select_silent(Contacts, lists:map(fun label/1, Known)).
+
+%%%===================================================================
+%%% The pure rules
+%%%===================================================================
+
+%% @doc Returns whether all contacts, or more than half of them, are among the reached nodes.
+-spec count([contact(), ...], Reached :: [binary()], all | most) -> enough | {contacts, [binary()]}.
+count(Contacts, Reached, Needed) ->
+    Missing = list_missing(Contacts, Reached),
+    case Missing =:= [] orelse (Needed =:= most andalso is_minority(Missing, Contacts)) of
+        true -> enough;
+        false -> {contacts, lists:usort(lists:append(Missing))}
+    end.
+
+%% @doc Returns the contacts that a founding has done without. They could found a cluster with one of
+%% its nodes, so they count as missing voters for the first value. If they are half or more, an
+%% operator has forced the start, or the contacts have left for good, and none counts.
+%%
+%% `Known' must include the unreachable members. Otherwise a netsplit would change the result.
+-spec select_silent([contact()], Known :: [binary()]) -> [binary()].
+select_silent(Contacts, Known) ->
+    Missing = list_missing(Contacts, Known),
+    case is_minority(Missing, Contacts) of
+        true -> [First || [First | _] <- Missing];
         false -> []
     end.
 
-read_names() ->
-    maps:with(barrel_p2p_contacts:unnamed(), maps:get(contacts, barrel_p2p_lifecycle:dns(), #{})).
+list_missing(Contacts, Nodes) ->
+    Silent = [Labels -- Nodes || Labels <- Contacts],
+    [Labels || Labels <- Silent, Labels =/= []].
+
+is_minority(Part, Contacts) ->
+    2 * length(Part) < length(Contacts).
+
+%%%===================================================================
+%%% Reading the contacts
+%%%===================================================================
+
+list_unresolved(Dns) ->
+    Found = maps:get(contacts, Dns, #{}),
+    Failed = maps:get(unresolved, Dns, []),
+    [
+        Name
+     || {_Kind, Host, _Port} = Name <- barrel_p2p_contacts:unnamed(),
+        not is_map_key(Name, Found) orelse lists:keymember(Host, 1, Failed)
+    ].
+
+list_found(Dns) ->
+    Found = maps:get(contacts, Dns, #{}),
+    [{Name, maps:get(Name, Found, [])} || Name <- barrel_p2p_contacts:unnamed()].
 
 %% A name without an address stands for a node that is down. Without a mode that does not hold for a
 %% single name, which may list only the nodes that are ready.
-count_contacts([], []) ->
+check_answers([], []) ->
     wait_in_production([]);
-count_contacts([], [{Name, []}]) ->
+check_answers([], [{Name, []}]) ->
     wait_in_production([label(Name)]);
-count_contacts(Named, Found) ->
-    Contacts = list_contacts(Named, Found),
-    case has_most(Contacts) of
-        true -> enough;
-        false -> {contacts, lists:map(fun label/1, lists:usort(lists:append(list_missing(Contacts))))}
-    end.
-
-%% Returns for each contact what must answer.
-list_contacts(Named, Found) ->
-    lists:usort([[Node] || Node <- Named] ++ lists:map(fun list_behind/1, Found)).
-
-list_behind({Name, []}) -> [Name];
-list_behind({_Name, NodesAndAddresses}) -> NodesAndAddresses.
-
-has_most(Contacts) ->
-    2 * length(list_missing(Contacts)) < length(Contacts).
-
-list_missing(Contacts) ->
-    Silent = [[Part || Part <- Parts, not is_reached(Part)] || Parts <- Contacts],
-    [Parts || Parts <- Silent, Parts =/= []].
+check_answers(Named, Found) ->
+    Contacts = to_contacts(Named, Found),
+    Reached = lists:map(fun label/1, [node() | barrel_p2p_directory:members()]),
+    count(Contacts, Reached, find_needed(Contacts)).
 
 wait_in_production(Missing) ->
     case barrel_p2p_mode:is_production() of
@@ -67,8 +110,19 @@ wait_in_production(Missing) ->
         false -> enough
     end.
 
-is_reached(Node) when is_atom(Node) -> Node =:= node() orelse barrel_p2p_directory:is_member(Node);
-is_reached(_AddressOrName) -> false.
+%% A worker without a directory must not found the cluster for contacts that have one.
+find_needed(Contacts) ->
+    IsContact = lists:member(label(node()), lists:append(Contacts)),
+    case barrel_p2p_lasting_dir:check() of
+        {error, _} when IsContact -> most;
+        _ -> all
+    end.
+
+to_contacts(Named, Found) ->
+    lists:usort([[label(Node)] || Node <- Named] ++ lists:map(fun list_behind/1, Found)).
+
+list_behind({Name, []}) -> [label(Name)];
+list_behind({_Name, NodesAndAddresses}) -> lists:map(fun label/1, NodesAndAddresses).
 
 label(Node) when is_atom(Node) -> atom_to_binary(Node);
 label({_Kind, _Host, _Port} = Name) -> unicode:characters_to_binary(barrel_p2p_contacts:label(Name));

@@ -27,13 +27,15 @@ explain({contacts, []}) ->
     {"the node has no data and no contacts",
         "restart it with a token that has contacts. To found a new, empty cluster, " ?FORCE};
 explain({contacts, Names}) ->
-    {["the node has no data, and waits for more than half of its contacts. It does not reach ", list(Names)],
+    {["the node has no data, and waits for its contacts, whose disks may have some. It does not reach ",
+        list(Names)],
         "start them, or repair the network. Each address of a DNS name must answer, so remove stale ones. "
         "If a name has no address, add its DNS record; in Kubernetes "
         "its service needs publishNotReadyAddresses. "
-        "To found a new, empty cluster without them, " ?FORCE};
+        "If they are gone for good or have no data, " ?FORCE ", which founds a new, empty cluster"};
 explain({began_alone, Names}) ->
-    {["the node has only worked alone, and waits for more than half of its contacts. It does not reach ", list(Names)],
+    {["the node has only worked alone, and waits for its contacts, whose disks may have other data. "
+        "It does not reach ", list(Names)],
         "start them, or repair the network. If its data is that of a first try, stop it and empty its "
         "node_dir. To make its data the cluster without them, " ?FORCE};
 explain({unresolved, Names}) ->
