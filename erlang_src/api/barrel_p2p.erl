@@ -292,7 +292,7 @@
     reminders => Unread :: pos_integer(),
     maps => [barrel_p2p_map:name(), ...],
     last_copies => [barrel_p2p_map:name(), ...],
-    quorum => UnreachableVoters :: [node(), ...],
+    quorum => AwaitedVoters :: [node(), ...],
     raft => [{barrel_p2p_raft:name(), barrel_p2p_raft:reason()}, ...]
 }.
 %% The work that was still open when {@link drain/1} returned. An optional key is present only if it
@@ -405,8 +405,8 @@ disconnect_node(Node) ->
     barrel_p2p_join:disconnect_node(Node).
 
 %% @doc Leaves the cluster. Neighbours are notified, the services of this node disappear from all other nodes, and
-%% automatic joins stop. First the node hands over its work and its maps, and delivers its closed streams,
-%% for at most 10 s beyond its children's `shutdown'.
+%% automatic joins stop. First the node gives up its vote. It then hands over its work and its maps, and
+%% delivers its closed streams, for at most 10 s beyond its children's `shutdown'.
 %%
 %% This node is then the only member of its own cluster and keeps its own services and its maps. Subscribers get
 %% `{node_down, Node, unreachable}' for every other node. Distribution channels stay open. Returns `ok' also if
@@ -973,6 +973,9 @@ drain() ->
 %% map, its entries must be on the disk of the remaining node. `raft' lists the groups that would
 %% have no majority without this server.
 %%
+%% The node gives up its vote first. If it cannot, `quorum' lists the unreachable voters that are needed.
+%% It lists this node if the change of the voters is still under way.
+%%
 %% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
 %% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.
 -spec drain(or_list(#{timeout => timeout(), discard_state => boolean()})) ->
@@ -981,7 +984,7 @@ drain(Options) ->
     Subject = {"barrel_p2p:drain", [timeout, discard_state]},
     barrel_p2p_drain:drain(barrel_p2p_options:warn_unknown(Subject, Options)).
 
-%% @doc Ends draining. Other nodes find the services of this node again, and it can become ready.
+%% @doc Ends draining. Other nodes find the services of this node again, and it can become ready and a voter.
 -spec undrain() -> ok.
 undrain() ->
     barrel_p2p_drain:undrain().

@@ -155,11 +155,16 @@ open_rows(#{calls := Calls, streams := Streams} = Open) ->
         [local_row(reminders, Unread) || #{reminders := Unread} <- [Open]] ++
         [local_row(map, Map) || Map <- maps:get(maps, Open, [])].
 
+quorum_rows(#{quorum := [Node]}) when Node =:= node() ->
+    Text = <<"this node is still a voter, because the change of the voters has not ended; drain again. "
+        "If this row stays, run barrel_p2p doctor on the nodes that stay, which may still be starting">>,
+    [local_row(quorum, Text)];
 quorum_rows(#{quorum := Missing}) ->
     Text = [
-        "singletons and jobs would have no majority without this node; start ",
+        "the nodes that stay would have no majority; start ",
         lists:join(", ", lists:map(fun erlang:atom_to_list/1, Missing)),
-        " first. For a member that is gone for good, start a new node and run barrel_p2p forget"
+        " first. For a member that is gone for good, start a new node and run barrel_p2p forget on a "
+        "node that stays"
     ],
     [local_row(quorum, unicode:characters_to_binary(Text))];
 quorum_rows(#{}) ->
