@@ -21,6 +21,8 @@
     delivery :: barrel_p2p_reminder_delivery:delivery(),
     %% in milliseconds since 1970
     active = #{} :: #{{queue(), partition()} => Since :: integer()},
+    %% the time of the node at the last step
+    stepped_at = 0 :: integer(),
     writes :: barrel_p2p_reminder_writes:writes()
 }).
 
@@ -52,10 +54,11 @@ count_writes(#firing{writes = Writes}) ->
 
 %% @doc With `MayFire', delivers what is due. Returns the milliseconds until the next step is needed.
 -spec step(Now :: integer(), MayFire :: boolean(), firing()) -> {timeout(), firing()}.
-step(Now, MayFire, Firing) ->
+step(Now, MayFire, Before) ->
+    Clock = barrel_p2p_clock:now(millisecond),
+    Firing = follow_clock(Clock, Before),
     Cleaned = handle_event({step, fun(Id) -> is_left(Id, Now, Firing) end}, Now, Firing),
     Names = [[] | barrel_p2p_reminder_delivery:wanted(Now, Cleaned#firing.delivery)],
-    Clock = barrel_p2p_clock:now(millisecond),
     Fire = fun(Queue, Acc) -> fire(Queue, Now, Clock, Acc) end,
     Fired =
         case MayFire of
@@ -63,6 +66,20 @@ step(Now, MayFire, Firing) ->
             false -> Cleaned
         end,
     {next_step_ms(Names, Now, Clock, Fired), Fired}.
+
+%% The start of an ownership and the delays in the index are times of this node. After its clock has
+%% gone back they lie in the future, and would skip or delay runs. A new activation resets both.
+follow_clock(Clock, #firing{stepped_at = SteppedAt} = Firing) when Clock >= SteppedAt ->
+    Firing#firing{stepped_at = Clock};
+follow_clock(Clock, #firing{stepped_at = SteppedAt, active = Active} = Before) ->
+    Firing = Before#firing{stepped_at = Clock},
+    Reactivate = fun({Queue, Partition}, Acc) ->
+        activate(Queue, Partition, deactivate(Queue, Partition, Acc))
+    end,
+    case SteppedAt - Clock > barrel_p2p_config:get(max_clock_drift_ms) of
+        true -> lists:foldl(Reactivate, Firing, maps:keys(Active));
+        false -> Firing
+    end.
 
 %% The next owner repeats what a receiver has left behind in a released partition. A pool repeats
 %% what the last subscribed worker of its queue has left behind.

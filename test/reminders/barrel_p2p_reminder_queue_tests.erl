@@ -24,6 +24,8 @@ queue_test_() ->
         fun the_runs_of_a_worker_that_exits_are_repeated/0,
         fun a_ring_stops_when_its_runs_are_acknowledged/0,
         fun missed_runs_fire_once_or_are_skipped/0,
+        fun a_run_is_not_skipped_after_the_clock_has_gone_back/0,
+        fun a_deferred_run_does_not_wait_for_a_clock_that_has_gone_back/0,
         fun a_next_function_gives_each_time_and_the_end/0,
         fun an_acknowledgement_does_not_revive_a_cancelled_or_replaced_job/0,
         fun a_failing_next_function_harms_only_its_reminder/0,
@@ -120,6 +122,35 @@ missed_runs_fire_once_or_are_skipped() ->
     ?assertEqual({error, exists}, barrel_p2p:remind(once, 0, x, #{queue => q, every => 1, if_absent => true})),
     _ = [ok = barrel_p2p_reminder:cancel(q, Key) || Key <- [once, skip]],
     await_empty().
+
+a_run_is_not_skipped_after_the_clock_has_gone_back() ->
+    with_clock_ahead(fun() ->
+        ok = barrel_p2p:subscribe_reminders(self(), ?Q),
+        ok = barrel_p2p:remind(key, 0, first, ?Q),
+        {key, first, Fence} = run(),
+        ok = barrel_p2p:ack_reminder(key, Fence),
+        await_empty()
+    end),
+    ok = barrel_p2p:remind_after(key, 0, second, #{queue => q, every => ?HOUR_MS, missed => skip}),
+    ?assertMatch({key, second, _}, run()).
+
+a_deferred_run_does_not_wait_for_a_clock_that_has_gone_back() ->
+    Open = with_clock_ahead(fun() ->
+        ok = barrel_p2p:subscribe_reminders(self(), #{queue => q, window => 1}),
+        ok = barrel_p2p:remind(open, 0, x, ?Q),
+        {open, x, Fence} = run(),
+        ok = barrel_p2p:remind(deferred, 0, x, ?Q),
+        await(fun() -> [1] =:= [Owned || #{owned := Owned} <- barrel_p2p_reminder:queues(1)] end),
+        {ok, #{fence := Deferred}} = barrel_p2p_reminder:get(q, deferred),
+        Defer = fun(State) ->
+            ok = barrel_p2p_reminder_index:defer({q, deferred, Deferred}, 1),
+            State
+        end,
+        _ = sys:replace_state(barrel_p2p_reminder_server, Defer),
+        Fence
+    end),
+    ok = barrel_p2p:ack_reminder(open, Open),
+    ?assertMatch({deferred, x, _}, run()).
 
 a_next_function_gives_each_time_and_the_end() ->
     ok = barrel_p2p:subscribe_reminders(self(), ?Q),
@@ -240,6 +271,21 @@ start_worker(Options) ->
     Pid = spawn_link(fun Loop() -> receive {barrel_p2p_reminder, Key, _, Fence} -> Test ! {forwarded, {self(), Key, Fence}}, Loop() end end),
     ok = barrel_p2p:subscribe_reminders(Pid, Options),
     Pid.
+
+%% The time of the node is a day ahead while `Fun' runs.
+with_clock_ahead(Fun) ->
+    {ok, Clock, Beam} = merl:compile(merl:quote([
+        "-module(barrel_p2p_clock).",
+        "-export([now/1]).",
+        "now(Unit) -> os:system_time(Unit) + erlang:convert_time_unit(86400, second, Unit)."
+    ])),
+    {module, Clock} = code:load_binary(Clock, "", Beam),
+    try
+        Fun()
+    after
+        _ = code:purge(Clock),
+        {module, Clock} = code:load_file(Clock)
+    end.
 
 forwarded() ->
     receive
