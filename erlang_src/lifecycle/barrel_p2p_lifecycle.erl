@@ -5,7 +5,8 @@
 %%%
 %%% The functions run in the caller. Any process may apply an event, which replaces the row atomically.
 %%% So a drain or a stop begins also while another process hangs. One process, the <em>driver</em>,
-%%% performs the effects.
+%%% performs the effects. The {@link barrel_p2p_listeners} get `first_join_changed' when
+%%% {@link first_join_ms/0} may have become 0 before its time.
 %%%
 %%% If the application is not running, a function raises `badarg' unless it says otherwise.
 -module(barrel_p2p_lifecycle).
@@ -21,7 +22,7 @@
 -export([older_nodes/0, awaited_upgrades/0]).
 -export([start_status/0, may_await_renewals/0]).
 %% Its joins
--export([has_joined/0, left/0, contacts/0, failures/0, dns/0, has_silent_contacts/0]).
+-export([has_joined/0, left/0, contacts/0, failures/0, dns/0, has_silent_contacts/0, first_join_ms/0]).
 %% Events
 -export([report/1, handle_event/1, set_driver/1, configured_contacts/0]).
 %% Internal
@@ -37,6 +38,7 @@
     drain_cause :: barrel_p2p_lifecycle_machine:drain_cause(),
     departure :: barrel_p2p_lifecycle_machine:departure(),
     is_handing_over :: boolean(),
+    first_join_deadline :: integer() | none,
     machine :: barrel_p2p_lifecycle_machine:machine()
 }).
 
@@ -177,6 +179,14 @@ failures() ->
 dns() ->
     barrel_p2p_lifecycle_contacts:dns(contacts()).
 
+%% @doc Returns for how many milliseconds at most the first join may still bring services.
+-spec first_join_ms() -> non_neg_integer().
+first_join_ms() ->
+    case read(#row.first_join_deadline, none) of
+        none -> 0;
+        Deadline -> barrel_p2p_time:time_left(Deadline)
+    end.
+
 %% @doc Whether a contact is no reachable member now, or may stand for such a node.
 -spec has_silent_contacts() -> boolean().
 has_silent_contacts() ->
@@ -220,8 +230,18 @@ handle_event(Event) ->
     [#row{version = Version, machine = Before}] = ets:lookup(?TABLE, row),
     {Effects, After} = barrel_p2p_lifecycle_machine:handle_event(barrel_p2p_time:now_ms(), Event, Before),
     case After =:= Before orelse replace_row(Version, After) of
-        true -> Effects;
-        false -> handle_event(Event)
+        true ->
+            ok = maybe_notify_first_join(Before, After),
+            Effects;
+        false ->
+            handle_event(Event)
+    end.
+
+maybe_notify_first_join(Before, After) ->
+    Deadline = barrel_p2p_lifecycle_machine:first_join_deadline(Before),
+    case barrel_p2p_lifecycle_machine:first_join_deadline(After) of
+        none when Deadline =/= none -> barrel_p2p_listeners:send(?MODULE, first_join_changed);
+        _ -> ok
     end.
 
 %% @doc Sets the driver. It must then apply `started', which makes up for the effects that it has missed.
@@ -282,6 +302,7 @@ to_row(Version, Machine) ->
         drain_cause = barrel_p2p_lifecycle_machine:drain_cause(Machine),
         departure = barrel_p2p_lifecycle_machine:departure(Machine),
         is_handing_over = barrel_p2p_lifecycle_machine:is_handing_over(Machine),
+        first_join_deadline = barrel_p2p_lifecycle_machine:first_join_deadline(Machine),
         machine = Machine
     }.
 

@@ -23,8 +23,10 @@
     | {dns, barrel_p2p_dns_contacts:status()}
     | {dialling | contact_joined, node(), member | stranger}
     | {join_failed, node(), Reason :: term()}
-    %% a join has ended, and that is no failure
-    | {join_ended, node()}
+    %% the dial that finds the name of a contact has begun
+    | {dialling, barrel_p2p_join:tcp_contact(), stranger}
+    %% a join or such a dial has ended, and that is no failure
+    | {join_ended, node() | barrel_p2p_join:tcp_contact()}
     | {node_up | node_down, node()}.
 -type reason() ::
     not_started
@@ -41,7 +43,7 @@
     remembered = unknown :: [node()] | unknown,
     dns = unknown :: barrel_p2p_dns_contacts:status() | unknown,
     %% the joins that have no outcome yet
-    dialling = #{} :: #{node() => member | stranger},
+    dialling = #{} :: #{node() | barrel_p2p_join:tcp_contact() => member | stranger},
     %% the last failure of each contact, until it becomes a member
     failures = #{} :: #{node() => Reason :: term()},
     has_seen_member = false :: boolean()

@@ -29,7 +29,7 @@
 %% API
 -export([new/2, handle_event/3]).
 -export([state/1, can_work/1, can_start/1, epoch/1, drain_cause/1, has_joined/1, left/1]).
--export([departure/1, is_handing_over/1]).
+-export([departure/1, is_handing_over/1, first_join_deadline/1]).
 -export([reasons/1, waits_for/1, missing_members/1, start_status/1, majority_wait/1]).
 -export([was_ready/2, may_await_renewals/1, contacts/1, older_nodes/1, awaited_upgrades/1]).
 
@@ -115,6 +115,8 @@
     min_members :: {Wanted :: pos_integer(), Seen :: [node()]} | enough
         | {majority, round(), reached | majority_wait()},
     contacts :: barrel_p2p_lifecycle_contacts:contacts(),
+    %% The first dial sets this, once.
+    first_join = not_begun :: not_begun | {until, At :: integer()},
     renewal = barrel_p2p_lifecycle_renewal:new() :: barrel_p2p_lifecycle_renewal:wait(),
     %% the running nodes that the gossip node refuses for their release
     older = #{} :: #{node() => standing()},
@@ -143,6 +145,8 @@
 -define(OTHER_CONTACTS_MS, 2000).
 %% The longest wait for the sync with a contact that has answered.
 -define(SYNC_MS, 60000).
+%% A join takes a few round trips. A lookup must end well before the 5 s of a `gen_server:call'.
+-define(FIRST_JOIN_MS, 2000).
 
 %%%===================================================================
 %%% API
@@ -231,6 +235,17 @@ is_handing_over(#machine{drain = Cause, stop = Stop}) ->
 -spec has_joined(machine()) -> boolean().
 has_joined(#machine{phase = Phase, role = Role}) ->
     lists:member(Role, [leading, working]) orelse lists:member(Phase, [waiting, fetching, complete]).
+
+%% @doc Returns until when the first join may bring services, if a contact has neither synced nor
+%% failed. One sync is not enough, because that contact may be a new node too. The time may have passed.
+-spec first_join_deadline(machine()) -> At :: integer() | none.
+first_join_deadline(#machine{first_join = {until, At}, left = false, contacts = Contacts}) ->
+    case barrel_p2p_lifecycle_contacts:is_dialling(Contacts) of
+        true -> At;
+        false -> none
+    end;
+first_join_deadline(#machine{}) ->
+    none.
 
 %% @doc Returns whether the node has left, and has not been asked to join since.
 -spec left(machine()) -> false | left | name_lost.
@@ -542,9 +557,17 @@ update_renewal(Event, Now, #machine{renewal = Before} = Machine) ->
 %%%===================================================================
 
 advance(Now, Before) ->
-    Machine = advance_phase(Before),
+    Machine = advance_phase(maybe_begin_first_join(Now, Before)),
     Redialling = keep_timer(redial, contacts_to_redial(Machine), Now + Machine#machine.redial_ms, Machine),
     keep_timer(renewal, unrenewed(Machine), Now + barrel_p2p_lifecycle_renewal:check_ms(), Redialling).
+
+maybe_begin_first_join(Now, #machine{first_join = not_begun, contacts = Contacts} = Machine) ->
+    case barrel_p2p_lifecycle_contacts:is_dialling(Contacts) of
+        true -> Machine#machine{first_join = {until, Now + ?FIRST_JOIN_MS}};
+        false -> Machine
+    end;
+maybe_begin_first_join(_Now, Machine) ->
+    Machine.
 
 advance_phase(#machine{phase = searching, timers = Timers, contacts = Contacts} = Machine) ->
     IsRefused = Machine#machine.search =:= thorough andalso barrel_p2p_lifecycle_contacts:refusals(Contacts) =/= [],

@@ -40,6 +40,30 @@ a_node_leads_when_all_contacts_have_failed_test() ->
     event({node_up, a@h}),
     ?assertEqual(#{b@h => timeout}, barrel_p2p_lifecycle_contacts:failures(read(contacts))).
 
+lookups_wait_while_a_dial_of_the_first_two_seconds_has_no_outcome_test() ->
+    start([]),
+    pass(60000),
+    ?assertEqual(none, read(first_join_deadline)),
+    Deadline = get(now) + 2000,
+    Tcp = {tcp, ?ADDRESS},
+    Dials = [
+        {{dialling, a@h, stranger}, {contact_joined, a@h, member}},
+        {{dialling, b@h, stranger}, {join_failed, b@h, timeout}},
+        {{dialling, Tcp, stranger}, {join_ended, Tcp}},
+        {{dns, maps:put(pending, true, ?NO_DNS)}, {dns, ?NO_DNS}},
+        {{dialling, c@h, stranger}, leave}
+    ],
+    Check = fun({Begin, End}) ->
+        event(Begin),
+        event({dialling, d@h, stranger}),
+        event({contact_joined, d@h, member}),
+        ?assertEqual({Begin, Deadline}, {Begin, read(first_join_deadline)}),
+        event(End),
+        ?assertEqual({End, none}, {End, read(first_join_deadline)}),
+        pass(1000)
+    end,
+    lists:foreach(Check, Dials).
+
 a_node_waits_for_its_contacts_from_dns_test() ->
     start(["cluster.test"], 1, maps:put(pending, true, ?NO_DNS)),
     ?assertEqual([{dns, joining}], contact_reasons()),
