@@ -45,7 +45,7 @@
     servings = [] :: [#serving{}]
 }).
 
-%% One VM. It is first ready, begins to drain or stop, begins to stop, and exits.
+%% One VM. It is first ready, begins to drain or stop for good, begins to stop, and exits.
 -record(life, {
     host :: history_world:host(),
     name :: node(),
@@ -54,8 +54,15 @@
     disk :: non_neg_integer(),
     %% if that disk is a restored one: the number of its original, and the time of the backup
     backup :: {non_neg_integer(), integer()} | none,
+    %% whether that disk is empty at its start
+    has_new_disk :: boolean(),
     from :: integer(),
+    %% from then on, a running node surely has it as a member
+    met :: integer(),
     ready :: integer(),
+    %% the drains that an `undrain' has ended, and the times at which any drain has reported success
+    undone :: [check_phases:period()],
+    drained :: [integer()],
     leaves :: integer(),
     stops :: integer(),
     to :: integer()

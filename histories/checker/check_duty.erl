@@ -88,7 +88,7 @@ has_moves(Host, From, To, #history{lives = Lives} = History) ->
     Since = From - ?MOVE_MS,
     Peers = check_phases:peers(Host, Since, To, History),
     Changes = [
-        [{L#life.from, min(L#life.ready, L#life.to)}, {L#life.leaves, L#life.to}]
+        [{L#life.from, min(L#life.ready, L#life.to)}, {L#life.leaves, L#life.to} | L#life.undone]
      || L <- Lives, lists:member(L#life.host, Peers)
     ],
     lists:any(fun({Start, End}) -> Start =< To andalso End >= Since end, lists:append(Changes)) orelse

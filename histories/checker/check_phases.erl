@@ -88,8 +88,9 @@ list(History) ->
 
 list_changes(#history{lives = Lives, faults = Faults}) ->
     OfLives = [[L#life.from, L#life.ready, L#life.leaves, L#life.stops, L#life.to] || L <- Lives],
+    OfDrains = [[L#life.drained | lists:map(fun tuple_to_list/1, L#life.undone)] || L <- Lives],
     OfFaults = [[From, To] || #fault{from = From, to = To} <- Faults],
-    Times = [Ms || Ms <- lists:flatten([OfLives, OfFaults]), Ms < ?FOR_EVER],
+    Times = [Ms || Ms <- lists:flatten([OfLives, OfDrains, OfFaults]), Ms < ?FOR_EVER],
     Wait = check_voters:stragglers_ms(),
     Starts = [{L#life.from, min(L#life.ready, L#life.to)} || L <- Lives],
     Waited = [Ms + Wait || Ms <- Times, check_periods:covers(Starts, Ms, Ms + Wait)],
@@ -131,7 +132,8 @@ found_raft(unfounded, Groups, Servers, Ms) ->
 %% A node is fit from its first readiness until the plan ends it. Losing its readiness is no excuse.
 to_side(Group, Ms, Open, #{quorum := Quorum, start := Start, may_force := MayForce}, Raft) ->
     Fit = [L || L <- Group, L#life.ready =< Ms, not has([pause, skip, full_disk, disk_trial], L, Open)],
-    Workers = [L || L <- Fit, L#life.leaves > Ms, L#life.version =/= client, not has([bad_version], L, Open)],
+    Staying = [L || L <- Fit, not check_timeline:is_departing(L, Ms)],
+    Workers = [L || L <- Staying, L#life.version =/= client, not has([bad_version], L, Open)],
     Replicas = [L || L <- Fit, L#life.stops > Ms, not has([raft_change], L, Open)],
     #side{
         hosts = hosts(Group),

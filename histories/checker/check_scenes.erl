@@ -40,6 +40,13 @@ scenes() ->
         {half_that_gains_a_quorum, fun list_grown_halves/1},
         {quorum_of_fewer_than_half, fun list_shrunk_quorums/1},
         {replacement_of_a_killed_node, fun list_replacements/1},
+        {kill_in_a_stop, fun list_killed_stops/1},
+        {kill_in_a_stop_with_a_job, fun list_jobs_in_killed_stops/1},
+        {kill_in_a_stop_on_a_slow_disk, fun list_slow_killed_stops/1},
+        {kill_in_a_stop_of_all, fun list_killed_stops_of_all/1},
+        {end_of_all_but_drained_nodes, fun list_drained_remainders/1},
+        {stop_beside_a_starting_successor, fun list_starting_successors/1},
+        {scale_to_one, fun list_last_workers/1},
         {twelve_nodes, fun(History) -> list_sides_of(12, History) end},
         {both_releases, fun list_mixed_lives/1},
         {deleted_entity, fun list_orders/1},
@@ -188,6 +195,55 @@ list_replacements(#history{lives = Lives} = History) ->
         New#life.disk =/= Old#life.disk,
         check_timeline:had([kill], [Host], Exit, Exit, History)
     ].
+
+list_killed_stops(#history{lives = Lives} = History) ->
+    [
+        Life
+     || #life{host = Host, stops = Stops, to = Exit} = Life <- Lives,
+        Stops + ?SPREAD_MS < Exit,
+        check_timeline:had([kill], [Host], Exit, Exit, History)
+    ].
+
+list_jobs_in_killed_stops(History) ->
+    Exits = [{Host, Exit} || #life{host = Host, to = Exit} <- list_killed_stops(History)],
+    Runs = lists:append(maps:values(check_runs:by_key(History))),
+    [Run || #run{result = died, host = Host, ended = Ended} = Run <- Runs, lists:member({Host, Ended}, Exits)].
+
+list_slow_killed_stops(History) ->
+    [
+        Life
+     || #life{host = Host, stops = Stops} = Life <- list_killed_stops(History),
+        check_timeline:had([slow_disk], [Host], Stops, Stops, History)
+    ].
+
+list_killed_stops_of_all(History) ->
+    [
+        Life
+     || #life{to = Exit} = Life <- list_killed_stops(History),
+        #phase{sides = []} <- check_phases:within(Exit, Exit, History)
+    ].
+
+%% The last workers have ended beside a node that is undrained later.
+list_drained_remainders(#history{lives = Lives} = History) ->
+    [
+        Life
+     || #life{host = Host, undone = Undone} = Life <- Lives,
+        {_From, To} <- Undone,
+        #side{workers = []} <- [check_phases:side_at(Host, To - 1, History)]
+    ].
+
+list_starting_successors(#history{lives = Lives}) ->
+    [
+        New
+     || #life{met = Met, ready = Ready} = New <- Lives,
+        lists:any(fun(#life{stops = Stops}) -> Met =< Stops andalso Stops < Ready end, Lives)
+    ].
+
+%% One of at least three workers remains, and must serve.
+list_last_workers(#history{phases = Phases}) ->
+    Sides = [Side || #phase{sides = [Side]} <- Phases],
+    Later = lists:dropwhile(fun(#side{workers = Workers}) -> length(Workers) < 3 end, Sides),
+    [Side || #side{hosts = [_], workers = [_], voters = certain} = Side <- Later].
 
 list_sides_of(Size, #history{phases = Phases}) ->
     lists:sublist(

@@ -54,12 +54,13 @@ judge(Feature, #life{host = Host} = Viewer, #life{host = Of} = Other, Seen, #his
 judge_period(Kind, {From, _To}, [], Details) -> verdict(Kind, true, From, Details);
 judge_period(Kind, _Period, [{From, To} | _], Details) -> verdict(Kind, false, From, Details#{until => To}).
 
-list_present(Host, #life{host = Of, ready = Ready, leaves = Leaves, to = Exit}, History) ->
+list_present(Host, #life{host = Of, ready = Ready, leaves = Leaves, to = Exit} = Life, History) ->
     Linked = [
         {From + check_duty:allow(?SPREAD_MS, Host, From, From, History), To}
      || {From, To} <- check_spread:list_linked(Of, Host, History)
     ],
-    check_periods:intersect(Linked, [{Ready, min(Leaves, Exit)}]).
+    Drains = [{From, To + check_duty:allow(?SPREAD_MS, Host, To, To, History)} || {From, To} <- Life#life.undone],
+    check_periods:subtract(check_periods:intersect(Linked, [{Ready, min(Leaves, Exit)}]), Drains).
 
 %% The time counts only while the viewer runs. Another VM with the same name may follow.
 list_absent(Host, #life{name = Name, from = Start}, #history{lives = Lives} = History) ->

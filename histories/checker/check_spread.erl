@@ -106,9 +106,11 @@ reaches(#write{host = Writer, began = Began, ended = Ended} = Write, Hosts, {Mod
             false;
         {false, true} ->
             Holders = list_copy_holders(Write, History),
-            Holders =/= [] andalso
-                (lists:all(fun(Holder) -> LeadsOn(Holder, Ended) end, Holders) orelse
-                    outlasts_outage(Write, Targets, Ms, History))
+            IsCopied =
+                Holders =/= [] andalso
+                    (lists:all(fun(Holder) -> LeadsOn(Holder, Ended) end, Holders) orelse
+                        outlasts_outage(Write, Targets, Ms, History)),
+            IsCopied orelse outlasts_stop_of_all(Write, Source, Targets, Ms, History)
     end.
 
 list_copy_holders(#write{copies = 2, host = Writer, began = Began, ended = Ended}, History) ->
@@ -135,6 +137,27 @@ outlasts_outage(#write{host = Writer, began = Began, ended = Ended}, Targets, Ms
         false ->
             false
     end.
+
+%% A stop of all nodes at once loses nothing, also if they are killed in it. The cold start waits for
+%% each disk that may have the last writes, unless it gives up after a minute.
+outlasts_stop_of_all(#write{copies = 0}, _Source, _Targets, _Ms, _History) ->
+    false;
+outlasts_stop_of_all(_Write, #life{stops = Stops}, _Targets, Ms, _History) when Stops > Ms ->
+    false;
+outlasts_stop_of_all(#write{began = Began}, #life{stops = Stops}, Targets, Ms, History) ->
+    #history{lives = Lives} = History,
+    Stopped = [Life || #life{from = From, to = To} = Life <- Lives, From =< Stops, To > Stops],
+    Outage = lists:max([To || #life{to = To} <- Stopped]),
+    Later = [Life || #life{from = From} = Life <- Lives, From > Stops],
+    Boot = lists:min([?FOR_EVER | [From || #life{from = From} <- Later]]),
+    Ready = lists:min([?FOR_EVER | [At || #life{ready = At} <- Later]]),
+    Disorder = [cut, pair_cut, pause, token, clock, full_disk, lost_disk, forced_start],
+    lists:all(fun(Life) -> Life#life.leaves =:= Stops andalso Life#life.version =/= released end, Stopped) andalso
+        Boot >= Outage andalso Ready < Boot + check_voters:stragglers_ms() andalso
+        lists:any(fun(Target) -> lists:member(Target, Later) end, Targets) andalso
+        check_duty:is_owed(voters, (hd(Stopped))#life.host, min(Began, Stops - 1), Stops - 1, History) andalso
+        not check_timeline:had(Disorder, min(Began, Stops), Ms, History) andalso
+        not check_history:has(pods, History).
 
 %% A cold start goes on without these hosts after a minute. Two of them may have both copies of a write.
 list_stragglers(Writer, Began, Outage, #history{lives = Lives} = History) ->

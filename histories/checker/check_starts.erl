@@ -1,9 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A node waits until it reaches a working node, most contacts of a new cluster, or a quorum of the
+%%% @doc A node waits until it reaches a working node, all contacts of a new cluster, or a quorum of the
 %%% newest voters, as {@link check_voters} describes. It never works without its token, its directory or an
 %%% address for its contacts. When its side has what it needs, it becomes ready in time and without an operator.
+%%% Nor does a quorum need one.
 -module(check_starts).
 
 %% Rule
@@ -22,14 +23,14 @@ probes() ->
     Problems = [
         founds_too_early, cold_start_too_early, second_cluster, works_alone, late_start, needs_operator
     ],
-    [{node, Problem} || Problem <- Problems].
+    [{voters, needs_operator} | [{node, Problem} || Problem <- Problems]].
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{entries = Entries, lives = Lives, episodes = Episodes, ended = End} = History) ->
     [
         [[judge_wait(Life, End, History), judge_delay(Life, End, History)] || Life <- Lives],
         [judge_operator(Entry, History) || {_, _, {saw, _, _, _}} = Entry <- Entries],
-        [{held, {node, needs_operator}} || _Episode <- Episodes]
+        [{held, {Subject, needs_operator}} || _Episode <- Episodes, Subject <- [node, voters]]
     ].
 
 judge_wait(#life{host = Host, from = From, ready = Ready, to = Exit} = Life, End, History) ->
@@ -89,6 +90,11 @@ judge_operator({Ms, Host, {saw, ready_after_repair, Began, Answer}}, History) wh
     case check_phases:side_at(Host, Began - 1, History) of
         #side{start = Start} when Start =/= certain -> [];
         _ -> verdict({node, needs_operator}, false, Ms, #{host => Host, ready => Answer})
+    end;
+judge_operator({Ms, Host, {saw, quorum_after_repair, Began, {ok, false}}}, History) ->
+    case check_duty:is_owed(voters, Host, Began - 1, Began - 1, History) of
+        true -> verdict({voters, needs_operator}, false, Ms, #{host => Host});
+        false -> []
     end;
 judge_operator({Ms, Host, {saw, ready_after_force, _, Answer}}, _History) ->
     verdict({node, never_ready}, Answer =:= {ok, ok}, Ms, #{host => Host, ready => Answer});

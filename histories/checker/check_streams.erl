@@ -33,11 +33,11 @@ verdicts(#history{entries = Entries, requests = Requests, lives = Lives} = Histo
         ]
     ].
 
-judge_upload(
-    #request{host = Host, began = Began, ended = Ended} = Upload, #life{host = On, leaves = Leaves}, History
-) ->
-    #life{leaves = OwnLeave} = check_timeline:life_at(Host, Began, History#history.lives),
-    case min(Leaves, OwnLeave) > Ended andalso check_spread:is_linked(Host, On, Began, Ended, History) of
+judge_upload(#request{host = Host, began = Began, ended = Ended} = Upload, #life{host = On} = Peer, History) ->
+    Own = check_timeline:life_at(Host, Began, History#history.lives),
+    Departures = check_timeline:departures(Own) ++ check_timeline:departures(Peer),
+    Drains = lists:any(fun({From, To}) -> From =< Ended andalso To >= Began end, Departures),
+    case not Drains andalso check_spread:is_linked(Host, On, Began, Ended, History) of
         true ->
             verdict(
                 {streams, upload_fails},

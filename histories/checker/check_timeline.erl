@@ -6,6 +6,7 @@
 
 %% API
 -export([lives/2, life_at/3, faults/2, find/4, find/5, had/4, had/5, clock_error/3]).
+-export([departures/1, is_departing/2]).
 
 -export_type([kind/0]).
 
@@ -25,6 +26,7 @@
     | fatal_job
     | bad_set_up
     | forget
+    | forced_founding
     %% no excuse either, except for a delay
     | blip
     | bridged_cut
@@ -63,6 +65,7 @@
 -record(disk, {
     number = 0 :: non_neg_integer(),
     is_kept = true :: boolean(),
+    is_new = true :: boolean(),
     %% the backup from which it was restored, and the last one that was taken on its host
     restored = none :: {non_neg_integer(), integer()} | none,
     backup = none :: {non_neg_integer(), integer()} | none
@@ -103,6 +106,15 @@ had(Kinds, Hosts, From, To, History) ->
 life_at(Host, Ms, Lives) ->
     lists:last([Life || #life{from = From} = Life <- Lives, Life#life.host =:= Host, From < Ms]).
 
+%% @doc Returns the periods in which a VM drains, is drained or stops.
+-spec departures(#life{}) -> [check_phases:period()].
+departures(#life{undone = Undone, leaves = ?FOR_EVER}) -> Undone;
+departures(#life{undone = Undone, leaves = Leaves, to = Exit}) -> Undone ++ [{Leaves, Exit}].
+
+-spec is_departing(#life{}, Ms :: integer()) -> boolean().
+is_departing(#life{undone = Undone, leaves = Leaves}, Ms) ->
+    Leaves =< Ms orelse check_periods:covers(Undone, Ms, Ms).
+
 %%%===================================================================
 %%% Lives
 %%%===================================================================
@@ -110,16 +122,29 @@ life_at(Host, Ms, Lives) ->
 -spec lives(history_plan:plan(), [history_world:entry()]) -> [#life{}].
 lives(#{features := Features}, Entries) ->
     First = #disk{is_kept = not lists:member(pods, Features)},
-    list_lives(lists:filter(fun is_of_plan/1, Entries), First, #{}).
+    OfPlan = lists:filter(fun is_of_plan/1, Entries),
+    Lives = list_lives(OfPlan, First, #{}),
+    [note_meeting(Life, Lives, OfPlan) || Life <- Lives].
+
+%% The step `meet' has waited for this VM, if no other one was starting.
+note_meeting(#life{host = Host, from = From, ready = Ready} = Life, Lives, Entries) ->
+    Starting = [L || L <- Lives, L#life.from =< From, min(L#life.ready, L#life.to) > From],
+    Meetings = [
+        Ms
+     || Starting =:= [Life], {Ms, Of, {saw, meeting, Began, {ok, ok}}} <- Entries, Of =/= Host, Began =:= From
+    ],
+    Life#life{met = lists:min([Ready | Meetings])}.
 
 list_lives([], _First, _Disks) ->
     [];
 list_lives([{Ms, Host, Fact} | Later], First, Disks) ->
     Disk = change_disk(Fact, Ms, maps:get(Host, Disks, First)),
-    Others = list_lives(Later, First, Disks#{Host => Disk}),
     case Fact of
-        {started, _Name, _Version} -> [to_life({Ms, Host, Fact}, Disk, Later) | Others];
-        _ -> Others
+        {started, _Name, _Version} ->
+            Used = Disk#disk{is_new = false},
+            [to_life({Ms, Host, Fact}, Disk, Later) | list_lives(Later, First, Disks#{Host => Used})];
+        _ ->
+            list_lives(Later, First, Disks#{Host => Disk})
     end.
 
 change_disk({did, no_volume, _}, _Ms, Disk) -> Disk#disk{is_kept = false};
@@ -130,22 +155,37 @@ change_disk({started, _, _}, _Ms, #disk{is_kept = false} = Disk) -> replace_disk
 change_disk(_Fact, _Ms, Disk) -> Disk.
 
 replace_disk(Backup, #disk{number = Number} = Disk) ->
-    Disk#disk{number = Number + 1, restored = Backup}.
+    Disk#disk{number = Number + 1, is_new = Backup =:= none, restored = Backup}.
 
-to_life({Ms, Host, {started, Name, Version}}, #disk{number = Number, restored = Backup}, Later) ->
+to_life({Ms, Host, {started, Name, Version}}, #disk{number = Number, restored = Backup} = Disk, Later) ->
     To = find_end(Host, [exited], Later),
+    IsAlive = fun({_, Of, Fact}) -> Of =/= Host orelse tag(Fact) =/= exited end,
+    Own = [Entry || {_, Of, _} = Entry <- lists:takewhile(IsAlive, Later), Of =:= Host],
+    {Undone, Leaves} = lists:foldl(fun follow_departures/2, {[], ?FOR_EVER}, Own),
+    Ready = find_until(To, Host, [became_ready], Later),
     #life{
         host = Host,
         name = Name,
         version = Version,
         disk = Number,
         backup = Backup,
+        has_new_disk = Disk#disk.is_new,
         from = Ms,
-        ready = find_until(To, Host, [became_ready], Later),
-        leaves = find_until(To, Host, [drain, begin_stop], Later),
+        met = Ready,
+        ready = Ready,
+        undone = Undone,
+        drained = [At || {At, _, {saw, drain, _, {ok, {ok, _}}}} <- Own],
+        leaves = Leaves,
         stops = find_until(To, Host, [begin_stop], Later),
         to = To
     }.
+
+follow_departures({Ms, _, {did, Verb, _}}, {Undone, ?FOR_EVER}) when Verb =:= drain; Verb =:= begin_stop ->
+    {Undone, Ms};
+follow_departures({Ms, _, {saw, undrain, _, _}}, {Undone, Since}) when Since < ?FOR_EVER ->
+    {Undone ++ [{Since, Ms}], ?FOR_EVER};
+follow_departures(_Entry, Departures) ->
+    Departures.
 
 find_until(Limit, Host, Tags, Entries) ->
     case find_end(Host, Tags, Entries) of
@@ -192,6 +232,8 @@ list_planned([{_, Host, {saw, drain, _, {ok, {ok, _}}}} | Later], Drained) ->
     list_planned(Later, lists:usort([Host | Drained]));
 list_planned([{_, Host, {exited, _}} | Later], Drained) ->
     list_planned(Later, Drained -- [Host]);
+list_planned([{_, Host, {did, undrain, _}} | Later], Drained) ->
+    list_planned(Later, Drained -- [Host]);
 list_planned([{Ms, Host, Fact} | Later], Drained) ->
     Stage =
         case lists:member(Host, Drained) of
@@ -217,7 +259,7 @@ classify(killed_by_job, _) ->
 classify({did, begin_stop, _}, working) ->
     {forced_stop, [started, retire]};
 classify({did, drain, _}, _) ->
-    {stop, [started, retire]};
+    {stop, [started, retire, undrained]};
 classify({did, resign, _}, _) ->
     {resign, 0};
 classify({did, Verb, _}, _) when Verb =:= cut; Verb =:= deaf; Verb =:= mute -> {cut, [heal]};
@@ -255,7 +297,7 @@ classify({did, raft_restore, _}, _) ->
 classify({did, busy, _}, _) ->
     {busy, ?BUSY_MS};
 classify({did, Verb, _}, _) when Verb =:= bad_reminders; Verb =:= fatal_job -> {Verb, []};
-classify({saw, force_start, _, _}, _) ->
+classify({did, force_start, _}, _) ->
     {forced_start, 0};
 classify({started, _Name, Version}, _) ->
     case shop:is_broken(Version) of
@@ -287,6 +329,7 @@ find_end(Host, Tags, Entries) ->
 
 tag({did, Verb, _}) -> Verb;
 tag({ready, ok}) -> became_ready;
+tag({saw, undrain, _, _}) -> undrained;
 tag({saw, raft_add, _, _}) -> raft_added;
 tag({saw, raft_restore, _, _}) -> raft_restored;
 tag(Fact) when is_tuple(Fact) -> element(1, Fact);
@@ -296,6 +339,12 @@ tag(Fact) -> Fact.
 refine(#fault{kind = forced_stop, from = From} = Fault, Others, _Lives) ->
     case overlapping([busy], From, From, Others) of
         [] -> Fault#fault{kind = stop};
+        _ -> Fault
+    end;
+%% Before the first work, a force can lose nothing.
+refine(#fault{kind = forced_start, from = From} = Fault, _Others, Lives) ->
+    case [Life || #life{ready = Ready} = Life <- Lives, Ready =< From] of
+        [] -> Fault#fault{kind = forced_founding};
         _ -> Fault
     end;
 %% A relay needs a third node that stays healthy.

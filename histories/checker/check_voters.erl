@@ -6,10 +6,15 @@
 %%% <ul>
 %%% <li>A quorum is more than half of the voters. A side that has one replaces them by its working nodes,
 %%% except that a missing member stays as the third of three.</li>
-%%% <li>Exactly half changes nothing, unless it has the oldest voter and admits a newcomer.</li>
-%%% <li>A working voter <em>forces</em> if it is one of two and has a newcomer, or if each missing voter
-%%% has an <em>heir</em>: its name with another disk, or a restored copy of its disk.</li>
-%%% <li>A cold start needs a quorum of disks, and waits for a minute if it lacks several.</li>
+%%% <li>A node that drains or stops gives up its vote, if another one stays. That one may still be starting.</li>
+%%% <li>Exactly half with the oldest voter drops the other half. Of two voters, the older one does that only
+%%% for a newcomer, or if the younger one was departing.</li>
+%%% <li>A side <em>forces</em> only if the VMs of the missing voters have ended. It must then be one of two
+%%% with a newcomer, or have a drained node, or each missing voter was departing or has an <em>heir</em>: its
+%%% name with another disk, or a restored copy of its disk.</li>
+%%% <li>A founding needs all contacts. A cold start needs a quorum of disks. It waits for a minute if it lacks
+%%% several, or one that has not finished its departure.</li>
+%%% <li>The previous release founds with most contacts, forces without evidence, and votes until it exits.</li>
 %%% </ul>
 %%%
 %%% The plan does not decide the moment of a change. So each disk has a <em>view</em> with bounds for the
@@ -38,6 +43,9 @@
 -define(TROUBLES, [full_disk, disk_trial, token, pair_cut, clock]).
 %% A set shrinks below this size only if a node leaves it, or is no member any more.
 -define(SAFE_SIZE, 3).
+%% A departing node has given up its vote after this time, and an undrained one votes again.
+-define(CHANGE_MS, 4000).
+-define(SLOW_CHANGE_MS, 25000).
 
 -record(view, {
     bounds :: check_bounds:bounds(),
@@ -46,7 +54,7 @@
     %% the last time at which it may have changed the set
     changed :: integer(),
     %% the last VM of each disk, and until when the nodes with this view have reached it
-    seen = #{} :: #{disk() => {integer(), #life{}}}
+    seen = #{} :: #{disk() => check_absences:sighting()}
 }).
 
 %% The VMs of one side in one phase.
@@ -113,9 +121,16 @@ stragglers_ms() ->
 judge_quorum(#group{view = none}, _History) ->
     none;
 judge_quorum(Group, History) ->
-    case must_grow(Group, History) of
-        true -> certain;
-        false -> judge_majority(Group, History)
+    case {judge_majority(Group, History), must_prevail(Group, History) orelse must_force(Group, History)} of
+        {_, true} -> certain;
+        {none, false} -> judge_half(Group, History);
+        {Majority, false} -> Majority
+    end.
+
+judge_half(Group, History) ->
+    case may_propose(Group, History) andalso may_prevail(Group) of
+        true -> possible;
+        false -> none
     end.
 
 judge_majority(#group{keeps_quorum = true}, _History) ->
@@ -123,33 +138,94 @@ judge_majority(#group{keeps_quorum = true}, _History) ->
 judge_majority(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
     check_bounds:has_majority(disks(Lives), disks(list_able(Group, History)), Bounds).
 
-%% A side that lacks a majority gets one by a newcomer or by heirs.
-must_grow(#group{view = #view{bounds = Bounds}} = Group, History) ->
-    Steady = list_steady(Group, History),
-    Newcomers = disks(Steady) -- check_bounds:sure(Bounds),
-    Voting = disks(Steady) -- Newcomers,
-    Others = check_bounds:possible(Bounds) -- disks(Steady),
-    IsHalf = Newcomers =/= [] andalso Voting =/= [] andalso length(Voting) >= length(Others),
-    Prevails = length(Others) =:= 1 orelse check_bounds:has_oldest(disks(Steady), Bounds) =:= certain,
-    HasVoter = Voting =/= [] orelse list_originals(Steady) =/= [],
-    HasHeirs = HasVoter andalso Others -- list_inherited(Steady, Group) =:= [],
-    (IsHalf andalso Prevails) orelse HasHeirs.
+may_consent(Group, History) ->
+    judge_majority(Group, History) =/= none orelse may_prevail(Group).
 
-may_consent(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+%% Whether the side can be the half with the oldest voter, and have a reason to change the set.
+may_prevail(#group{lives = Lives, view = #view{bounds = Bounds}} = Group) ->
     Disks = disks(Lives),
     HasNewcomer = length(Disks) > 1 andalso Disks -- check_bounds:sure(Bounds) =/= [],
-    Prevails = check_bounds:has_oldest(Disks, Bounds) =/= none,
-    judge_majority(Group, History) =/= none orelse
-        (HasNewcomer andalso Prevails andalso check_bounds:has_half(Disks, [], Bounds) =/= none).
+    HasDeparted = lists:any(fun check_absences:may_have_departed/1, sightings(list_missing(Group), Group)),
+    Lacked = [Life || {_Last, Life} <- sightings(check_bounds:sure(Bounds) -- Disks, Group)],
+    MayDrop = (length(Disks) > 1 orelse HasDeparted) andalso not has_released(Lacked),
+    (HasNewcomer orelse MayDrop) andalso
+        check_bounds:has_oldest(Disks, Bounds) =/= none andalso
+        check_bounds:has_half(Disks, [], Bounds) =/= none.
 
-may_force(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+must_prevail(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+    {Voting, Newcomers, Others} = divide_voters(Group, History),
+    Lacked = sightings(Others, Group),
+    HasDeparted = lists:all(fun(Sighting) -> check_absences:has_departed(Sighting, History) end, Lacked),
+    MustDrop =
+        (length(Voting) > 1 orelse HasDeparted) andalso
+            Others -- list_missing(Group) =:= [] andalso length(Lacked) =:= length(Others) andalso
+            lists:all(fun(Sighting) -> check_absences:has_seen(Sighting, Lives) end, Lacked) andalso
+            not has_released(Lives ++ [Life || {_Last, Life} <- Lacked]),
+    Voting =/= [] andalso length(Voting) >= length(Others) andalso
+        (Newcomers =/= [] orelse MustDrop) andalso
+        check_bounds:has_oldest(Voting ++ Newcomers, Bounds) =:= certain.
+
+%% Returns the steady disks that surely vote, the other steady ones, and the rest of the possible voters.
+divide_voters(#group{view = #view{bounds = Bounds}} = Group, History) ->
+    Steady = disks(list_steady(Group, History)),
+    Newcomers = Steady -- check_bounds:sure(Bounds),
+    {Steady -- Newcomers, Newcomers, check_bounds:possible(Bounds) -- Steady}.
+
+%%%===================================================================
+%%% Forces
+%%%===================================================================
+
+may_force(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Group, History) ->
     Disks = disks(Lives),
+    Missing = list_missing(Group),
+    Lacked = check_bounds:sure(Bounds) -- Disks,
+    Covers = fun(Some) -> Some =/= [] andalso Lacked -- Some =:= [] end,
     Inherited = list_inherited(Lives, Group),
+    Departed = select(fun check_absences:may_have_departed/1, Missing, Group),
+    Running = select(fun(Sighting) -> not check_absences:has_ended(Sighting, Ms) end, Missing, Group),
     IsOneOfTwo = length(Disks) > 1 andalso check_bounds:may_be_one_of_two(Disks, Bounds),
-    HasHeirs = Inherited =/= [] andalso check_bounds:sure(Bounds) -- (Disks ++ Inherited) =:= [],
     HasCopy = list_originals(Lives) -- Inherited =/= list_originals(Lives),
     HasColdCopy = HasCopy andalso list_ready(Group) =:= [],
-    judge_majority(Group, History) =/= certain andalso (IsOneOfTwo orelse HasHeirs orelse HasColdCopy).
+    HasOldCause = IsOneOfTwo orelse Covers(Inherited) orelse HasColdCopy,
+    Remaining = [Life || #life{stops = Stops} = Life <- Lives, Stops > Ms],
+    HasRetired = lists:any(fun(Life) -> has_drained(Life, Ms) end, Remaining),
+    HasCause = HasOldCause orelse Covers(Inherited ++ Departed) orelse HasRetired,
+    judge_majority(Group, History) =/= certain andalso
+        ((HasOldCause andalso has_released(Lives)) orelse
+            (HasCause andalso Remaining =/= [] andalso Covers(Missing -- Running))).
+
+has_drained(Life, Ms) ->
+    lists:any(fun({From, _To}) -> From =< Ms end, check_timeline:departures(Life)).
+
+must_force(#group{lives = Lives} = Group, History) ->
+    Steady = list_steady(Group, History),
+    {Voting, Newcomers, Others} = divide_voters(Group, History),
+    IsOneOfTwo = Voting =/= [] andalso Newcomers =/= [] andalso length(Others) =:= 1,
+    Inherited = list_inherited(Steady, Group),
+    HasHeirs = (Voting =/= [] orelse list_originals(Steady) =/= []) andalso Others -- Inherited =:= [],
+    HasOnlyCopies = HasHeirs andalso Others -- list_originals(Steady) =:= [],
+    Departed = select(fun(Sighting) -> check_absences:has_departed(Sighting, History) end, Others, Group),
+    HasDeparted = Steady =/= [] andalso Departed =/= [] andalso Others -- (Inherited ++ Departed) =:= [],
+    HasNewCause = (HasDeparted orelse has_retired(Group, History)) andalso not has_released(Lives),
+    HasOnlyCopies orelse
+        ((IsOneOfTwo orelse HasHeirs orelse HasNewCause) andalso has_evidence(Group, History)).
+
+%% Whether a node that still runs was drained while each missing voter ended.
+has_retired(#group{from = Ms} = Group, History) ->
+    Ends = [Last || {Last, _Life} <- sightings(list_missing(Group), Group)],
+    WasDrained = fun(#life{stops = Stops, drained = Drained} = Life) ->
+        Stops > Ms andalso lists:min([?FOR_EVER | Drained]) =< lists:min(Ends) andalso
+            lists:all(fun(End) -> check_timeline:is_departing(Life, End - 1) end, Ends)
+    end,
+    Ends =/= [] andalso lists:any(WasDrained, list_able(Group, History)).
+
+%% A force needs evidence for each missing voter, and for each other member that has not left.
+has_evidence(#group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
+    Absent = maps:keys(Seen) -- disks(Lives),
+    Left = select(fun(Sighting) -> check_absences:has_left(Sighting, History) end, Absent, Group),
+    Ended = select(fun(Sighting) -> check_absences:has_evidence(Sighting, Lives, History) end, Absent, Group),
+    lists:usort(list_missing(Group) ++ (Absent -- Left)) -- Ended =:= [] andalso
+        Lives -- list_able(Group, History) =:= [].
 
 %% Returns the missing voters that have one of these VMs as their heir.
 list_inherited(Heirs, #group{view = #view{seen = Seen}} = Group) ->
@@ -250,7 +326,7 @@ begin_phase(Formed, Sides, History, Before) ->
 obey_operator(#group{lives = Lives, from = Ms, view = View} = Group, History) ->
     Bounds = check_bounds:new(disks(Lives), Ms),
     Fresh = #view{bounds = Bounds, confirmed = Ms, changed = Ms},
-    IsForced = check_timeline:had([forced_start], Ms, Ms, History),
+    IsForced = check_timeline:had([forced_start, forced_founding], Ms, Ms, History),
     case {IsForced, check_timeline:had([forget], Ms, Ms, History), View} of
         {true, _, _} -> Group#group{view = Fresh, start = certain};
         {false, true, #view{}} -> forget_missing(Fresh, Group, History);
@@ -276,13 +352,18 @@ maybe_found(_Founding, #group{lives = Lives, from = Ms, view = Known} = Group) -
 admit(#group{view = none} = Group, _History) ->
     Group;
 admit(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Group, History) ->
-    Grown = check_bounds:may_add(disks(Lives), Ms, Bounds),
+    Grown = check_bounds:may_add(disks([L || L <- Lives, may_join(L, Group, History)]), Ms, Bounds),
     Forced = check_bounds:may_drop(list_missing(Group), 1, Grown),
     case {may_propose(Group, History), may_force(Group, History), may_consent(Group, History)} of
         {true, true, _} -> update(Forced, Group#group{may_force = true});
         {true, false, true} -> update(Grown, Group);
         _ -> Group
     end.
+
+%% A drained node gets a vote only if no other one stays.
+may_join(#life{stops = Stops} = Life, #group{lives = Lives, from = Ms} = Group, History) ->
+    has_released(Lives) orelse not check_timeline:is_departing(Life, Ms) orelse
+        (Stops > Ms andalso list_steady(Group, History) =:= []).
 
 %% A node that stops works until its application has ended.
 may_propose(#group{lives = Lives, start = Start} = Group, History) ->
@@ -325,19 +406,48 @@ judge_first_start(Group, Founding, History, Voters) ->
         _ -> possible
     end.
 
-judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History, #voters{quorate = Quorate}) ->
+judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History, Voters) ->
     #view{bounds = Bounds} = Group#group.view,
+    #voters{quorate = Quorate} = Voters,
     Present = disks(Lives) ++ list_originals(Lives),
     Healthy = [Life || Life <- Lives, not has([pause, skip | ?TROUBLES], Life, Group, History)],
     Able = disks(Healthy) ++ list_originals(Healthy),
     Earliest = lists:min([Ms | maps:values(maps:with(Lives, Quorate))]),
     MustWait = check_bounds:lacks_several(Present, Bounds) =:= certain andalso Ms < Earliest + ?STRAGGLERS_MS,
-    MayWait = check_bounds:lacks_several(Able, Bounds) =/= none andalso Ms < Formed + ?STRAGGLERS_MS,
+    HasStragglers = check_bounds:lacks_several(Able, Bounds) =/= none orelse lacks_last_copy(Group, History),
+    MayWait =
+        (HasStragglers andalso Ms < Formed + ?STRAGGLERS_MS) orelse
+            lists:any(fun(Life) -> lacks_successors(Life, Group, History, Voters) end, Lives),
     case {check_bounds:has_majority(Present, Able, Bounds), MustWait} of
         {_, true} -> none;
         {certain, false} when MayWait -> possible;
         {Majority, false} -> Majority
     end.
+
+%% Whether an absent node may have departed without a confirmation of its last copy.
+lacks_last_copy(#group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
+    Departed = select(fun check_absences:may_have_departed/1, maps:keys(Seen) -- disks(Lives), Group),
+    Left = select(fun(Sighting) -> check_absences:has_left(Sighting, History) end, Departed, Group),
+    Departed -- (Left -- list_missing(Group)) =/= [].
+
+%% A voter that has departed, or whose disk has failed, waits for one of the nodes that went on.
+lacks_successors(#life{host = Host, from = From} = Life, #group{lives = Present}, History, Voters) ->
+    case [Former || #life{to = To} = Former <- History#history.lives, To =< From, disk(Former) =:= disk(Life)] of
+        [] ->
+            false;
+        Earlier ->
+            #life{from = Start, leaves = Leaves, to = Exit} = lists:last(Earlier),
+            Failures = check_timeline:find([full_disk], [Host], Start, Exit, History),
+            Since = lists:min([Leaves | [Ms || #fault{from = Ms} <- Failures]]),
+            View = find_view(Exit, maps:get(disk(Life), Voters#voters.views, [])),
+            Successors = list_successors(Since, View) -- [disk(Life)],
+            Successors =/= [] andalso Successors -- disks(Present) =:= Successors
+    end.
+
+list_successors(_Since, none) ->
+    [];
+list_successors(Since, #view{seen = Seen}) ->
+    [Disk || {Disk, {Last, #life{leaves = Leaves}}} <- maps:to_list(Seen), min(Last, Leaves) > Since].
 
 note_quorum(#group{view = none}, Voters) ->
     Voters;
@@ -356,13 +466,18 @@ judge_founding(#group{lives = Lives, from = Ms} = Group, Sides, #history{plan = 
         end,
     Empty = disks([Life || #life{backup = none} = Life <- Lives]) -- Used,
     #{contacts := Contacts} = Plan,
-    HasContacts =
-        case check_history:has(pods, History) of
-            true -> Sides =:= [Lives] andalso Empty =:= disks(Lives);
-            false -> 2 * length([Host || {Host, _Number} <- Empty, Host =< Contacts]) > Contacts
-        end,
-    case HasContacts andalso list_ready(Group) =:= [] of
-        true -> certain;
+    Answered = length([Host || {Host, _Number} <- Empty, Host =< Contacts]),
+    IsAlone = Sides =:= [Lives] andalso Empty =:= disks(Lives),
+    case {list_ready(Group), check_history:has(pods, History)} of
+        {[], true} when IsAlone -> certain;
+        {[], false} when Answered =:= Contacts -> certain;
+        {[], false} when 2 * Answered > Contacts -> judge_early_founding(Lives);
+        _ -> none
+    end.
+
+judge_early_founding(Lives) ->
+    case has_released(Lives) of
+        true -> possible;
         false -> none
     end.
 
@@ -383,7 +498,7 @@ end_phase(Ms, #group{lives = Lives, view = #view{seen = Seen} = View, calm = Cal
     Group = Before#group{view = View#view{seen = maps:merge(Seen, Present)}},
     MayChange = may_propose(Group, History) andalso may_consent(Group, History),
     case {MayChange, judge_quorum(Group, History)} of
-        {true, certain} -> settle(Ms, may_shrink(Ms, Group, History), History);
+        {true, certain} -> settle(Ms, retire(Ms, may_shrink(Ms, Group, History), History), History);
         {true, _} -> (may_shrink(Ms, Group, History))#group{calm = max(Calm, Ms + ?FAILOVER_MS)};
         {false, _} -> Group#group{calm = max(Calm, Ms + ?FAILOVER_MS)}
     end.
@@ -411,9 +526,9 @@ earliest_verdict_ms(_Life, _Last) -> ?BLIP_MS.
 %% Whether the directory surely lists the node of this disk, which has not asked to be removed.
 can_be_third(Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
     case Seen of
-        #{Disk := {Last, #life{host = Host, leaves = Leaves}}} ->
+        #{Disk := {Last, #life{host = Host}} = Sighting} ->
             Witnesses = list_ready(Group) ++ [Life || Life <- Lives, disk(Life) =:= Disk],
-            Leaves >= Last andalso Ms - Last < ?LISTED_MS andalso
+            not check_absences:may_have_departed(Sighting) andalso Ms - Last < ?LISTED_MS andalso
                 lists:any(fun(#life{from = From}) -> From < Last end, Witnesses) andalso
                 not lists:member(Disk, list_inherited(Lives, Group)) andalso
                 not check_timeline:had(?TROUBLES, [Host], min(Last, Group#group.from), Ms, History);
@@ -433,13 +548,50 @@ settle(Ms, #group{lives = Lives, calm = Calm, view = #view{bounds = Bounds} = Vi
         Ms < Calm ->
             Confirmed;
         true ->
-            Admitted = [Life || #life{ready = Ready} = Life <- Steady, Ready + ?SPREAD_MS =< Ms],
-            Grown = lists:foldl(fun(Life, Acc) -> add(Life, Calm, Acc) end, Bounds, Admitted),
-            finish_changes(Ms, Admitted, update(Grown, Confirmed), History)
+            Admitted = [Life || Life <- Steady, find_admission(Life, Group, History) =< Ms],
+            Add = fun(Life, Acc) ->
+                check_bounds:add([disk(Life)], max(find_admission(Life, Group, History), Calm), Acc)
+            end,
+            finish_changes(Ms, Admitted, update(lists:foldl(Add, Bounds, Admitted), Confirmed), History)
     end.
 
-add(#life{ready = Ready} = Life, Calm, Bounds) ->
-    check_bounds:add([disk(Life)], max(Ready + ?SPREAD_MS, Calm), Bounds).
+%% A node is ready only after its admission, but `undrain' does not wait for that.
+find_admission(#life{ready = Ready, undone = Undone}, #group{from = Ms} = Group, History) ->
+    lists:max([Ready + ?SPREAD_MS | [To + change_ms(To, Group, History) || {_From, To} <- Undone, To =< Ms]]).
+
+%% Drops the departing nodes that must have given up their votes.
+retire(Ms, #group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
+    IsHindered = fun(Life) -> has([pause, skip | ?TROUBLES], Life, Group, History) end,
+    case has_released(Lives) orelse lists:any(IsHindered, Lives) of
+        true ->
+            Group;
+        false ->
+            Retired = [Life || Life <- Lives, must_have_retired(Life, Ms, Group, History)],
+            update(check_bounds:drop(disks(Retired), Bounds), Group)
+    end.
+
+must_have_retired(#life{drained = Drained} = Life, Ms, #group{from = From, calm = Calm} = Group, History) ->
+    case [Since || {Since, To} <- check_timeline:departures(Life), Since =< From, To > From] of
+        [] ->
+            false;
+        [Since] ->
+            Staying = [L || L <- list_able(Group, History), stays_since(L, Since, From)],
+            HasWorker = lists:any(fun(#life{ready = Ready}) -> Ready =< Since end, Staying),
+            IsDue = HasWorker andalso max(Since, Calm) + change_ms(Since, Group, History) =< Ms,
+            HasLeft = Calm =< Ms andalso check_absences:has_left({Ms, Life}, History),
+            Staying =/= [] andalso (lists:member(Ms, Drained) orelse HasLeft orelse IsDue)
+    end.
+
+stays_since(#life{met = Met} = Life, Since, Ms) ->
+    Departures = [From || {From, To} <- check_timeline:departures(Life), From =< Ms, To > Since],
+    Met =< Since andalso Departures =:= [].
+
+change_ms(Since, #group{lives = Lives, from = Ms}, History) ->
+    Hosts = [Host || #life{host = Host} <- Lives],
+    case check_timeline:had([slow_disk, bad_line, blip], Hosts, Since, Ms + ?CHANGE_MS, History) of
+        true -> ?SLOW_CHANGE_MS;
+        false -> ?CHANGE_MS
+    end.
 
 finish_changes(Ms, Admitted, #group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
     Stopped = disks([Life || Life <- Lives, has_stopped_in_order(Life, Ms, Group, History)]),
@@ -453,7 +605,7 @@ finish_changes(Ms, Admitted, #group{lives = Lives, view = #view{bounds = Bounds}
 list_replaced(Admitted, Group) ->
     list_inherited([Life || #life{backup = none} = Life <- Admitted], Group).
 
-%% A stop waits only briefly for its removal.
+%% A stop of the previous release waits only briefly for its removal.
 has_stopped_in_order(#life{host = Host, stops = Stops, to = Exit}, Ms, #group{lives = Lives}, History) ->
     Hosts = [Peer || #life{host = Peer} <- Lives],
     Exit =:= Ms andalso Stops < Ms andalso
@@ -480,7 +632,7 @@ list_able(Group, History) ->
 
 %% These work, and do not begin to leave.
 list_steady(#group{from = Ms} = Group, History) ->
-    [Life || Life <- list_able(Group, History), Life#life.ready =< Ms, Life#life.leaves > Ms].
+    [L || L <- list_able(Group, History), L#life.ready =< Ms, not check_timeline:is_departing(L, Ms)].
 
 %% These start, and were no voters before. Each is admitted only when it can vote.
 list_newcomers(#group{view = none}) ->
@@ -496,6 +648,17 @@ list_newcomers(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}) 
 
 list_missing(#group{lives = Lives, view = #view{bounds = Bounds}}) ->
     check_bounds:possible(Bounds) -- disks(Lives).
+
+%% Returns the last VMs of these disks, as far as the side has seen them.
+sightings(Disks, #group{view = #view{seen = Seen}}) ->
+    maps:values(maps:with(Disks, Seen)).
+
+%% Returns those of the disks whose last VM passes a test.
+select(Test, Disks, #group{view = #view{seen = Seen}}) ->
+    [Disk || {Disk, Sighting} <- maps:to_list(maps:with(Disks, Seen)), Test(Sighting)].
+
+has_released(Lives) ->
+    lists:keymember(released, #life.version, Lives).
 
 list_originals(Lives) ->
     [{Host, Number} || #life{host = Host, backup = {Number, _Taken}} <- Lives].

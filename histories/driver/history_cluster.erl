@@ -14,8 +14,8 @@
 -type host() :: history_world:host().
 -type need() ::
     spare_disk | room | peers | two_nodes | few_nodes | five_nodes | extra_host | volumes | no_raft | no_merge
-    | large | shop:feature().
-%% `large' stands for entities that fill many chunks of a sync.
+    | small | large | shop:feature().
+%% A `small' cluster has up to three nodes. `large' stands for entities that fill many chunks of a sync.
 
 -define(MAX_NODES, 12).
 
@@ -61,6 +61,7 @@ has(spare_disk, #cluster{has_spare_disk = HasSpareDisk}) -> HasSpareDisk;
 has(room, #cluster{hosts = Hosts}) -> length(Hosts) < ?MAX_NODES;
 has(peers, #cluster{hosts = Hosts}) -> length(Hosts) >= 3;
 has(two_nodes, #cluster{hosts = Hosts}) -> length(Hosts) =:= 2;
+has(small, #cluster{hosts = Hosts}) -> length(Hosts) =< 3;
 has(few_nodes, #cluster{hosts = Hosts}) -> length(Hosts) =< 4;
 has(five_nodes, #cluster{hosts = Hosts}) -> length(Hosts) >= 5;
 has(extra_host, #cluster{hosts = Hosts} = Cluster) -> Hosts =/= contacts(Cluster) andalso length(Hosts) > 3;

@@ -6,7 +6,8 @@
 %%% Each plan uses only some of the features and some of the events. That reaches rare combinations
 %%% more often than an even mixture does (swarm testing), and lets channels sleep. One event is the
 %%% <em>focus</em> of the seed, and the cluster gets what that needs. Successive seeds take turns, so a
-%%% hundred of them have each event, and twice as many have it in each of its styles.
+%%% hundred of them have each event, and twice as many have it in each of its styles. Each fourth seed has
+%%% an event of {@link history_departures}.
 %%%
 %%% A plan has one or two <em>episodes</em>, each of which ends with a check:
 %%%
@@ -14,6 +15,7 @@
 %%% <li>`orderly': deploys and scaling, in which no request may fail.</li>
 %%% <li>`single': one fault at a time, which lasts until the other nodes must have recovered.</li>
 %%% <li>`overlapping': an event may begin before the earlier ones are undone.</li>
+%%% <li>`departure': half of the nodes or more go at once.</li>
 %%% </ul>
 -module(history_generator).
 
@@ -25,20 +27,18 @@
 
 %% The seeds between two that have the most nodes.
 -define(LARGEST_EVERY, 33).
+-define(DEPARTURE_EVERY, 4).
 
 -spec generate(Seed :: non_neg_integer()) -> history_plan:plan().
 generate(Seed) ->
     _ = rand:seed(exsss, Seed),
-    Kinds = history_events:rare_kinds(),
-    Focus = lists:nth(Seed rem length(Kinds) + 1, Kinds),
-    Turn = Seed div length(Kinds),
-    Needs = history_events:needs(Focus),
+    {Focus, Needs} = choose_focus(Seed),
     Size = choose_size(Seed, Needs),
     Founding = choose_founding(Size, Needs),
     Features = choose_features(Size, Founding, Needs),
     {Contacts, Hosts} = choose_hosts(Founding, Size, Needs),
     Cluster = history_cluster:new(Hosts, Contacts, Features),
-    {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, choose_episodes(Focus, Turn, Size)),
+    {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, choose_episodes(Focus, Size)),
     {Versions, Upgrade} = choose_versions(Hosts),
     Steps = [Versions, found(Founding, Hosts), fill_stores(Cluster), Upgrade, Episodes],
     #{
@@ -50,6 +50,23 @@ generate(Seed) ->
         expect => [],
         steps => lists:flatten(Steps)
     }.
+
+%% Returns the style and the kind of the focus, and what it needs.
+choose_focus(Seed) when Seed rem ?DEPARTURE_EVERY =:= 0 ->
+    Kind = take_turn(Seed div ?DEPARTURE_EVERY, history_departures:kinds()),
+    {{departure, Kind}, history_departures:needs(Kind)};
+choose_focus(Seed) ->
+    Turn = Seed - Seed div ?DEPARTURE_EVERY,
+    Kinds = history_events:rare_kinds(),
+    Kind = take_turn(Turn, Kinds),
+    Styles = [
+        Style
+     || Style <- [orderly, single, overlapping], lists:member(Kind, history_events:kinds(Style))
+    ],
+    {{take_turn(Turn div length(Kinds), Styles), Kind}, history_events:needs(Kind)}.
+
+take_turn(Turn, Items) ->
+    lists:nth(Turn rem length(Items) + 1, Items).
 
 %%%===================================================================
 %%% The cluster
@@ -68,6 +85,7 @@ fit_size(Need, Size) when Need =:= peers; Need =:= spare_disk -> max(3, Size);
 fit_size(extra_host, Size) -> max(4, Size);
 fit_size(room, Size) -> min(Size, history_cluster:max_nodes() - 2);
 fit_size(two_nodes, _Size) -> 2;
+fit_size(small, _Size) -> pick([1, 2, 3, 3, 3]);
 fit_size(few_nodes, Size) -> min(Size, 4);
 fit_size(five_nodes, Size) -> max(5, Size);
 fit_size(pods, _Size) -> pick([2, 3]);
@@ -126,8 +144,8 @@ choose_options(_Other) -> [].
 found(together, Hosts) ->
     [{start, Hosts}, {ready, Hosts}];
 found(absent_contact, Hosts) ->
-    [{retire, [3]} | found(together, Hosts)];
-%% The first contact must wait for the second, but not for the third.
+    [{retire, [3]}, {start, Hosts}, {wait, [16]}, {force_start, [hd(Hosts)]}, {ready, Hosts}];
+%% Two contacts must wait for the third.
 found(in_turn, [First, Second | Others]) ->
     [{start, [First]}, {wait, [26]}, {doctor, []}, {start, [Second]}, {wait, [20]} | found(together, Others)];
 found(pods, [First | Others]) ->
@@ -159,13 +177,11 @@ choose_versions(Hosts) ->
 %%%===================================================================
 
 %% Returns the style and the events of each episode. Each second of a large cluster is expensive.
-choose_episodes(Focus, Turn, Size) ->
-    Styles = [
-        Style
-     || Style <- [orderly, single, overlapping], lists:member(Focus, history_events:kinds(Style))
-    ],
-    case {lists:nth(Turn rem length(Styles) + 1, Styles), Size > 7} of
-        {Style, true} ->
+choose_episodes({Style, Focus}, Size) ->
+    case {Style, Size > 7} of
+        {departure, _} ->
+            [{departure, [Focus]}];
+        {_, true} ->
             [{Style, [Focus | choose_events(Style, 1)]}];
         {orderly, false} ->
             Faults = pick([[], [{overlapping, choose_events(overlapping, 2)}]]),
@@ -173,14 +189,21 @@ choose_episodes(Focus, Turn, Size) ->
         {single, false} ->
             [{single, [Focus | choose_events(single, pick([0, 1, 2]))]}];
         {overlapping, false} ->
-            Events = [Focus | choose_events(overlapping, pick([1, 2, 2, 3]))],
+            Others = choose_events(overlapping, pick([1, 2, 2, 3])),
+            Events = [Focus | [Kind || Kind <- Others, not (takes_disk(Focus) andalso takes_disk(Kind))]],
             [{overlapping, sample(length(Events), Events)}]
     end.
+
+%% An episode has only one disk to spare.
+takes_disk(Kind) ->
+    lists:member(spare_disk, history_events:needs(Kind)).
 
 choose_events(Style, Count) ->
     Kinds = sample(pick([1, 2, 4, 8]), history_events:kinds(Style)),
     [pick(Kinds) || _ <- lists:seq(1, Count)].
 
+episode({departure, [Kind]}, Cluster) ->
+    {[history_departures:make(Kind, Cluster), {check, []}], Cluster};
 episode({Style, Events}, Before) ->
     {Steps, After} = add_events(Style, Events, [], history_cluster:begin_episode(Before)),
     {[Steps, {check, []}], After}.

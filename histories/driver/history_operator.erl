@@ -161,6 +161,9 @@ run_step({await_sync, [Host, Count]}, Site) ->
 run_step({stop, Hosts}, Site) ->
     Resumed = run_step({resume, Hosts}, Site),
     finish_stops(Hosts, run_step({begin_stop, Hosts}, Resumed));
+run_step({force_start, Hosts}, Site) ->
+    Waiting = [Host || Host <- Hosts, not are_ready([Host], Site)],
+    lists:foldl(fun(Host, Acc) -> act_on_host(force_start, Host, [], Acc) end, Site, Waiting);
 run_step({resign, []}, #site{world = World} = Site) ->
     history_world:record(World, ?OPERATOR, {did, resign, []}),
     history_world:cast(World, hosts(Site), {shop_lists, resign, []}),
@@ -210,6 +213,7 @@ required_states(Verb) ->
         {[down], [wipe, backup, restore, rename, retire, no_volume]},
         {[running], [drain, begin_stop, pause, rush, burst, load, stock, clear, busy, long_jobs, hanging_job]},
         {[running], [bad_reminders, recurring_reminder, fatal_job, raft_add, raft_backup, raft_restore]},
+        {[running], [undrain, slow_request, force_start]},
         {[paused], [resume]},
         {[running, paused], [kill]},
         {[running, paused, down], [power_off, fill, free, slow_disk, fast_disk, bad_line, good_line]},
@@ -221,7 +225,9 @@ required_states(Verb) ->
 
 is_possible(_Verb, _Host, #machine{phase = retired}, _Plan) ->
     false;
-is_possible(Verb, _Host, #machine{phase = stopping}, _Plan) when Verb =:= begin_stop; Verb =:= drain ->
+is_possible(Verb, _Host, #machine{phase = stopping}, _Plan) when
+    Verb =:= begin_stop; Verb =:= drain; Verb =:= undrain
+->
     false;
 %% A contact can only be one that has never run.
 is_possible(retire, Host, #machine{phase = Phase}, #{contacts := Contacts}) ->
@@ -269,8 +275,15 @@ act(start_without_address, [], Host, Machine, Site) ->
 act(drain, [], Host, Machine, Site) ->
     _ = ask(drain, [Host], {shop_console, command, ["drain", []]}, Site),
     set_repair(restart, [{stop, [Host]}], Machine);
+act(force_start, [], Host, Machine, Site) ->
+    _ = ask(force_start, [Host], {shop_console, command, ["force-start", []]}, Site),
+    Machine;
+act(undrain, [], Host, Machine, Site) ->
+    _ = ask(undrain, [Host], {shop_console, command, ["undrain", []]}, Site),
+    set_repair(restart, [], Machine);
+%% ERTS turns SIGTERM into this event. The signal itself would arrive in real time.
 act(begin_stop, [], Host, Machine, #site{world = World}) ->
-    history_world:cast(World, [Host], {init, stop, []}),
+    history_world:cast(World, [Host], {gen_event, notify, [erl_signal_server, sigterm]}),
     Machine#machine{phase = stopping};
 act(kill, [], Host, Machine, #site{world = World}) ->
     history_world:kill(World, Host),
@@ -355,7 +368,7 @@ act(Verb, [], Host, Machine, #site{world = World}) when ?IS_OF_DATABASE(Verb) ->
         _ -> set_repair(database, [{heal_database, [Host]}], Machine)
     end;
 act(Verb, [], Host, Machine, #site{world = World}) when
-    Verb =:= rush; Verb =:= burst; Verb =:= load; Verb =:= stock; Verb =:= clear
+    Verb =:= rush; Verb =:= burst; Verb =:= load; Verb =:= stock; Verb =:= clear; Verb =:= slow_request
 ->
     history_world:cast(World, [Host], {shop_customers, Verb, []}),
     Machine;

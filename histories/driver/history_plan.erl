@@ -41,13 +41,13 @@ features() ->
 host_verbs() ->
     [
         start, start_without_token, start_without_dir, start_without_address,
-        ready, meet, drain, stop, begin_stop, kill, power_off, pause, resume, retire,
+        ready, meet, drain, undrain, stop, begin_stop, kill, power_off, pause, resume, retire, force_start,
         cut, deaf, mute, bad_line, good_line,
         fill, free, slow_disk, fast_disk, wipe, backup, restore, rename, no_volume,
         raft_remove, raft_add, raft_backup, raft_restore, expire, revoke, renew,
         cut_database, resend_statements, lose_replies, heal_database,
         rush, burst, load, stock, clear,
-        busy, long_jobs, hanging_job, fatal_job, bad_reminders, recurring_reminder, debug
+        busy, slow_request, long_jobs, hanging_job, fatal_job, bad_reminders, recurring_reminder, debug
     ].
 
 %% @doc Returns the optional software that a plan runs.

@@ -16,6 +16,8 @@
 -define(READY_MS, 360000).
 %% More than the silence after which a channel ends.
 -define(AGREE_MS, 150000).
+%% A failover on slow disks, and the end of the leases before it.
+-define(QUORUM_MS, 45000).
 %% The customers continue for this time after the repair.
 -define(LOAD_SECONDS, 10).
 %% Queued casts, cancellations and the reports of losses need this time.
@@ -63,8 +65,7 @@ start_cluster(Repaired) ->
             Answers = ask(ready_after_repair, hosts(Site), {shop_console, ready, []}, Site),
             Waiting = [Host || {Host, {ok, {error, _}}} <- Answers],
             _ = ask(diagnosis, Waiting, {shop_console, doctor, []}, Site),
-            _ = ask(force_start, lists:sublist(Waiting, 1), command("force-start", []), Site),
-            {Outcome, Forced} = await_ready(Site),
+            {Outcome, Forced} = await_ready(run_step({force_start, lists:sublist(Waiting, 1)}, Site)),
             _ = ask(ready_after_force, hosts(Forced), {shop_console, ready, []}, Forced),
             {Outcome, Forced}
     end.
@@ -99,6 +100,7 @@ observe(Ready) ->
     Quiet = run_steps([{wait, [?LOAD_SECONDS]}, {pace, [0]}, {wait, [?REST_SECONDS]}], Ready),
     World = world(Quiet),
     Hosts = hosts(Quiet),
+    await_quorum(Quiet),
     forget_former_nodes(Quiet),
     _ = ask(replies, Hosts, {shop_customers, await_replies, []}, Quiet),
     {_, Site} = supervise(?AGREE_MS, fun do_nodes_agree/1, Quiet),
@@ -120,6 +122,17 @@ read_lists(Site) ->
     case lists:keymember(load, 1, Steps) of
         true -> Small ++ Read(lists:sublist(hosts(Site), 1), large);
         false -> Small
+    end.
+
+%% `forget' would restore a quorum, so the history first records whether the nodes have one by themselves.
+await_quorum(Site) ->
+    Call = {shop_console, has_quorum, []},
+    HasQuorum = fun() ->
+        not lists:keymember({ok, false}, 2, history_world:call(world(Site), hosts(Site), Call, ?QUORUM_MS))
+    end,
+    case history_world:await(world(Site), ?QUORUM_MS, HasQuorum) of
+        true -> ok;
+        false -> _ = ask(quorum_after_repair, hosts(Site), Call, Site)
     end.
 
 %% The manual asks for this after a node has gone for good without an orderly stop.
@@ -151,6 +164,3 @@ record_outputs(Site) ->
         history_world:record(world(Site), Host, {output, Output})
     end,
     lists:foreach(Record, hosts(Site)).
-
-command(Name, Arguments) ->
-    {shop_console, command, [Name, Arguments]}.

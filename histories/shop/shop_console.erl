@@ -7,7 +7,7 @@
 
 %% API
 -export([start/0, ready/0, command/2, doctor/0, losses/0, forget_all_but/1, view/0, usage/0]).
--export([count_snapshots/0, write_token/3]).
+-export([has_quorum/0, count_snapshots/0, write_token/3]).
 
 -define(COMMAND_MS, 90000).
 
@@ -62,6 +62,10 @@ doctor() ->
     {_Status, Findings} = command("doctor", []),
     Serious = lists:filter(fun barrel_p2p_finding:needs_action/1, Findings),
     [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious].
+
+-spec has_quorum() -> boolean().
+has_quorum() ->
+    not lists:keymember(no_majority, 1, doctor()).
 
 %% @doc Returns the losses of the map, with the ids or the count of each lost state.
 -spec losses() -> [{shop_lists:name(), ListedAtMs :: integer(), [shop:id()] | non_neg_integer()}].

@@ -7,7 +7,8 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, set_pace/1, serve/3, rush/0, burst/0, load/0, stock/0, clear/0, await_replies/0]).
+-export([start_link/0, set_pace/1, serve/3, rush/0, burst/0, load/0, stock/0, clear/0]).
+-export([slow_request/0, await_replies/0]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -15,6 +16,8 @@
 -define(RUSH_JOBS, 16).
 %% The requests of a burst to each feature that has no lists.
 -define(BURST_REQUESTS, 6).
+%% Longer than the grace period of most platforms.
+-define(SLOW_REQUEST_MS, 35000).
 
 -record(state, {
     pace :: timeout(),
@@ -72,6 +75,11 @@ stock() ->
 clear() ->
     lists:foreach(fun(Key) -> serve(shop_prices, write, [remove, Key]) end, shop_prices:stocked_keys()),
     lists:foreach(fun(Cart) -> serve(shop_lists, order, [Cart]) end, list_carts()).
+
+%% @doc Keeps a request open. A stop waits for it before it reaches any child of the library.
+-spec slow_request() -> ok.
+slow_request() ->
+    serve(timer, sleep, [?SLOW_REQUEST_MS]).
 
 list_carts() ->
     [List || {Kind, _Key} = List <- shop_lists:all(), shop_lists:is_entity(Kind)].

@@ -39,8 +39,9 @@ an_update_of_the_majority_may_lose_when_a_minority_has_continued_it_test() ->
     ?assertEqual([], judge([Events, listed([3, 2])], #{lists => [{?CART, [4, 1]}]})).
 
 an_update_of_the_majority_may_lose_to_a_later_one_of_a_forced_side_test() ->
-    Two = [stop(50, 3), {100, 0, {did, cut, [1, 4]}}, start(101, 5), {200, 0, {did, heal, []}}],
-    Force = [start(180, 4), {181, 1, {log, warning, <<"the voters go on without the consent of a majority">>}}],
+    Split = [{100, 0, {did, cut, [1, 4]}}, start(101, 5), {200, 0, {did, heal, []}}],
+    Two = [stop(20, 1), start_released(30, 1), stop(50, 3), Split],
+    Force = [start(180, 4), force(181, 1)],
     Adds = fun(RivalAt) -> [add(150, 2, ?CART, 1, []), add(RivalAt, 1, ?CART, 2, [])] end,
     Lost = #{lists => [{?CART, [2]}]},
     ?assertEqual([], judge([Two, Force, Adds(198), listed([1])], Lost)),
@@ -96,6 +97,16 @@ an_update_ends_only_with_the_last_disk_that_had_it_test() ->
     ?assertEqual([], judge([Events, restart(160, 3, [wipe])], Lost)),
     ?assertEqual(["map_entities/lost_update"], judge([Events, restart(160, 2, [wipe])], Lost)),
     ?assertEqual(["map_entities/lost_update"], judge([Events, restart(300, 3, [wipe])], Lost)).
+
+a_stop_of_all_nodes_loses_no_update_test() ->
+    Stops = [[begin_stop(100, Host) || Host <- ?HOSTS], kill(105, 1), kill(105, 2), kill(110, 3)],
+    Events = [Stops, add(106, 3, ?CART, 1, []), read(210, 1, ?CART, 2, []), start(220, 3)],
+    Judge = fun(Boot) ->
+        Boots = [[boot(Boot, Host), {201, Host, {ready, ok}}] || Host <- [1, 2]],
+        judge([Events, Boots], #{lists => [{?CART, [1]}]})
+    end,
+    ?assertEqual(["map_entities/looks_new"], Judge(200)),
+    ?assertEqual([], Judge(140) -- ["node/late_start"]).
 
 a_save_has_a_second_copy_when_its_node_is_killed_test() ->
     Events = [add(99, 3, ?CART, 1, []), restart(100.1, 3, [wipe])],
@@ -323,7 +334,7 @@ a_quorum_drops_its_dead_voters_except_the_third_of_three_test() ->
     ?assertEqual(certain, quorum(1, [Five, kill(120, 4), kill(140, 3)])),
     ?assertEqual(possible, quorum(1, [Five, kill(105, 4), kill(110, 3)])),
     ?assertEqual(possible, quorum(1, [Five, kill(101, 4), kill(102, 3)])),
-    ?assertEqual(none, quorum(1, [Five, kill(100, 4), kill(100, 3)])),
+    ?assertEqual(none, quorum(1, [Five, kill(100, 4), kill(100, 3), kill(100, 2)])),
     ?assertEqual(none, quorum(1, [kill(100, 3), kill(150, 2)])),
     ?assertEqual(certain, quorum(1, [cut(100, 170), kill(170, 2)])).
 
@@ -331,11 +342,55 @@ a_voter_that_stops_beside_a_quorum_is_dropped_test() ->
     ?assertEqual(certain, quorum(1, [kill(100, 3), stop(120, 2)])),
     ?assertEqual(none, quorum(3, [cut(100, 490), stop(120, 2), stop(130, 1)])).
 
-only_the_half_with_the_oldest_voter_gets_a_quorum_by_a_newcomer_test() ->
+only_the_half_with_the_oldest_voter_goes_on_test() ->
     Halves = [stop(20, 3), start(30, 3), start(30, 4), {100, 0, {did, cut, [3, 4, 6, 7]}}],
     Grown = [Halves, start(120, 5), start(120, 6), start(120, 7)],
-    ?assertEqual([none, none], [quorum(Host, Halves) || Host <- [1, 3]]),
+    ?assertEqual([certain, none], [quorum(Host, Halves) || Host <- [1, 3]]),
     ?assertEqual([certain, none], [quorum(Host, Grown) || Host <- [1, 3]]).
+
+a_half_does_not_drop_the_previous_release_test() ->
+    Halves = [stop(20, 3), start(30, 3), start_released(30, 4), {100, 0, {did, cut, [3, 4]}}],
+    ?assertEqual(none, quorum(1, Halves)),
+    ?assertEqual(certain, quorum(1, [Halves, start(120, 5)])).
+
+two_voters_need_each_other_unless_one_has_departed_test() ->
+    Two = [stop(20, 3), stop(20, 2), start(30, 2)],
+    ?assertEqual(none, quorum(1, [Two, kill(100, 2)])),
+    ?assertEqual(certain, quorum(1, [Two, begin_stop(97, 2), kill(100, 2)])),
+    ?assertEqual(certain, quorum(2, [Two, begin_stop(97, 1), kill(100, 1)])).
+
+a_node_gives_up_its_vote_at_the_start_of_its_stop_test() ->
+    Stops = fun(At) -> [[begin_stop(At, Host), kill(100, Host)] || Host <- [1, 2]] end,
+    ?assertEqual(certain, quorum(3, [Stops(95), cut(100, 490)])),
+    ?assertEqual(possible, quorum(3, [Stops(99), cut(100, 490)])),
+    ?assertEqual(["voters/forced_without_cause"], judge([Stops(95), force(101, 3)])).
+
+a_force_finishes_a_departure_that_a_kill_has_interrupted_test() ->
+    Stops = [{50, 3, {did, slow_disk, []}} | [[begin_stop(95, Host), kill(100, Host)] || Host <- [1, 2]]],
+    ?assertEqual(certain, quorum(3, Stops)),
+    ?assertEqual([], judge([Stops, force(101, 3)])),
+    ?assertEqual(possible, quorum(3, [Stops, cut(100, 490)])).
+
+a_node_whose_drain_has_succeeded_no_longer_votes_test() ->
+    Drains = [{50, 3, {did, slow_disk, []}}, drain(97, 1), drain(97, 2)],
+    ?assertEqual(certain, quorum(3, [Drains, cut(100, 490)])),
+    ?assertEqual(none, quorum(1, [Drains, cut(100, 490), undrain(110, 1), undrain(110, 2)])).
+
+an_undrained_node_votes_again_test() ->
+    Undrained = [drain(50, 1), drain(50, 2), undrain(60, 1), undrain(60, 2)],
+    ?assertEqual([certain, none], [quorum(Host, [Undrained, cut(100, 490)]) || Host <- [1, 3]]).
+
+a_drained_node_goes_on_when_all_voters_have_ended_test() ->
+    Failure = [drain(50, 3), kill(100, 1), kill(100, 2), undrain(110, 3)],
+    ?assertEqual(certain, quorum(3, Failure)),
+    ?assertEqual([], judge([Failure, force(101, 3)])),
+    ?assertEqual(["voters/forced_without_cause"], judge([drain(50, 3), cut(100, 200), force(120, 3)])).
+
+a_successor_that_is_still_starting_gets_the_vote_test() ->
+    Stops = [boot(100, 4), [stop(101, Host) || Host <- ?HOSTS]],
+    Meeting = {101, 1, {saw, meeting, 100000, {ok, ok}}},
+    ?assertEqual(["node/late_start"], judge([Stops, Meeting])),
+    ?assertEqual([], judge(Stops)).
 
 newcomers_give_a_minority_no_quorum_test() ->
     ?assertEqual(none, quorum(3, [{100, 0, {did, cut, [3, 4, 5]}}, start(101, 4), start(101, 5)])).
@@ -344,8 +399,8 @@ a_voter_gets_a_quorum_when_each_missing_one_has_an_heir_test() ->
     ?assertEqual(none, quorum(1, [kill(100, 2), restart(100, 3, [wipe])])),
     ?assertEqual(certain, quorum(1, [restart(100, 2, [wipe]), restart(100, 3, [wipe])])).
 
-a_node_of_the_previous_release_changes_no_rule_of_the_voters_test() ->
-    Old = [{10, 4, {started, shop@web4, released}}, {11, 4, {ready, ok}}, start(10, 5)],
+a_majority_drops_dead_voters_also_beside_the_previous_release_test() ->
+    Old = [start_released(10, 4), start(10, 5)],
     ?assertEqual(certain, quorum(4, [Old, kill(100, 1), kill(120, 2), kill(140, 3)])),
     ?assertEqual(none, quorum(4, [Old, kill(100, 1), kill(100, 2), kill(100, 3)])).
 
@@ -355,9 +410,16 @@ only_two_running_releases_are_a_cause_for_differing_versions_test() ->
     IsInvented = fun(Events) -> lists:member("doctor_invents/version_differs", judge([Events, Doctor])) end,
     ?assertEqual([false, true, true], lists:map(IsInvented, [Old, [Old, stop(20, 4), start(30, 4)], []])).
 
+a_force_needs_the_end_of_the_missing_vm_except_in_the_previous_release_test() ->
+    Split = [{100, 0, {did, cut, [1, 4]}}, start(120, 4), force(121, 1), {200, 0, {did, heal, []}}],
+    ?assertEqual(["voters/forced_without_cause"], judge([stop(50, 3), Split])),
+    ?assertEqual([], judge([stop(50, 3), kill(99, 2), Split])),
+    ?assertEqual([], judge([stop(20, 1), start_released(30, 1), stop(50, 3), Split])).
+
 only_a_force_with_a_cause_excuses_a_second_leader_test() ->
-    Two = [stop(50, 3), {100, 0, {did, cut, [1, 4]}}, start(120, 4), {200, 0, {did, heal, []}}],
-    Force = {121, 1, {log, warning, <<"the voters go on without the consent of a majority">>}},
+    Split = [{100, 0, {did, cut, [1, 4]}}, start(120, 4), {200, 0, {did, heal, []}}],
+    Two = [stop(20, 1), start_released(30, 1), stop(50, 3), Split],
+    Force = force(121, 1),
     Rival = log(205, <<"this node has met a second set of voters, and joins it">>),
     Children = fun(Until) -> [child(130, Until, 2, ?SINGLETON), child(131, 600, 1, ?SINGLETON)] end,
     ?assertEqual([], judge([Two, Force, Rival, Children(205)])),
@@ -367,6 +429,21 @@ only_a_force_with_a_cause_excuses_a_second_leader_test() ->
     ?assertEqual(
         ["voters/forced_without_cause", "singleton/two_children"], judge([cut(100, 200), Force, Children(205)])
     ).
+
+an_automatic_force_has_a_rival_only_in_voters_that_return_test() ->
+    Forced = [drain(50, 3), kill(60, 1), kill(60, 2), force(61, 3), undrain(70, 3), cut(100, 200)],
+    Children = [child(80, 600, 3, ?SINGLETON), child(131, 205, 1, ?SINGLETON)],
+    Wiped = [{110, Host, {did, wipe, []}} || Host <- [1, 2]],
+    HasTwo = fun(Disks) ->
+        lists:member("singleton/two_children", judge([Forced, Disks, start(120, 1), start(120, 2), Children]))
+    end,
+    ?assertNot(HasTwo([])),
+    ?assert(HasTwo(Wiped)).
+
+a_check_does_not_hide_that_a_quorum_needs_an_operator_test() ->
+    Lacks = {400, 1, {saw, quorum_after_repair, 400000, {ok, false}}},
+    ?assertEqual(["voters/needs_operator"], judge([kill(100, 3), Lacks])),
+    ?assertEqual([], judge([kill(100, 3), kill(100, 2), Lacks])).
 
 %%%===================================================================
 %%% Children
@@ -606,8 +683,20 @@ a_restored_disk_counts_for_a_cold_start_and_an_empty_one_does_not_test() ->
 
 a_cluster_that_needs_no_voters_starts_by_its_contacts_test() ->
     InTurn = [stop(100 + 10 * Host, Host) || Host <- ?HOSTS],
-    ?assertEqual([], judge([InTurn, start(200, 1), start(200, 2)], #{features => []})),
+    ?assertEqual([], judge([InTurn, start(200, 1), start(200, 2), start(200, 3)], #{features => []})),
     ?assertEqual(["node/cold_start_too_early"], judge([InTurn, start(200, 3)], #{features => []})).
+
+empty_contacts_found_no_cluster_without_the_last_one_test() ->
+    Wiped = [[stop(100 + 10 * Host, Host), {150, Host, {did, wipe, []}}] || Host <- ?HOSTS],
+    ?assertEqual(["node/cold_start_too_early"], judge([Wiped, start(200, 1), start(200, 2)])),
+    ?assertEqual([], judge([Wiped, start_released(200, 1), start_released(200, 2)])),
+    ?assertEqual([], judge([Wiped, start(200, 1), start(200, 2), start(200, 3)])).
+
+a_cold_start_may_wait_a_minute_for_a_node_that_was_killed_in_its_stop_test() ->
+    Boots = [[boot(200, Host), {261, Host, {ready, ok}}] || Host <- [1, 2]],
+    Kills = [kill(100, 3), kill(101, 1), kill(101, 2)],
+    ?assertEqual([], judge([begin_stop(95, 3), Kills, Boots])),
+    ?assertEqual(["node/late_start"], judge([Kills, Boots])).
 
 new_nodes_behind_a_cut_found_no_second_cluster_test() ->
     Events = [{100, 0, {did, cut, [4, 5, 6, 7]}}, [start(101, Host) || Host <- [4, 5, 6, 7]]],
@@ -767,11 +856,26 @@ boot(At, Host) ->
 start(At, Host) ->
     [boot(At, Host), {At + 1, Host, {ready, ok}}].
 
+start_released(At, Host) ->
+    [{At, Host, {started, history_nodes:name(Host), released}}, {At + 1, Host, {ready, ok}}].
+
+drain(At, Host) ->
+    [{At, Host, {did, drain, []}}, {At + 1, Host, {saw, drain, At * 1000, {ok, {ok, []}}}}].
+
+undrain(At, Host) ->
+    [{At, Host, {did, undrain, []}}, {At, Host, {saw, undrain, At * 1000, {ok, {ok, []}}}}].
+
+begin_stop(At, Host) ->
+    {At, Host, {did, begin_stop, []}}.
+
+force(At, Host) ->
+    {At, Host, {log, warning, <<"the voters go on without the consent of a majority">>}}.
+
 kill(At, Host) ->
     [{At, Host, {did, kill, []}}, {At, Host, {exited, 137}}].
 
 stop(At, Host) ->
-    [{At, Host, {did, begin_stop, []}}, {At + 1, Host, {exited, 0}}].
+    [begin_stop(At, Host), {At + 1, Host, {exited, 0}}].
 
 %% Kills a node, acts on its disk, and starts it when no cut lasts any more.
 restart(At, Host, Verbs) ->
