@@ -120,11 +120,15 @@ is_departing(#life{undone = Undone, leaves = Leaves}, Ms) ->
 %%%===================================================================
 
 -spec lives(history_plan:plan(), [history_world:entry()]) -> [#life{}].
-lives(#{features := Features}, Entries) ->
+lives(#{features := Features} = Plan, Entries) ->
     First = #disk{is_kept = not lists:member(pods, Features)},
     OfPlan = lists:filter(fun is_of_plan/1, Entries),
     Lives = list_lives(OfPlan, First, #{}),
-    [note_meeting(Life, Lives, OfPlan) || Life <- Lives].
+    [note_build(note_meeting(Life, Lives, OfPlan), Plan) || Life <- Lives].
+
+%% A baseline runs the previous release, and is judged by its rules.
+note_build(#life{version = current} = Life, #{build := released}) -> Life#life{version = released};
+note_build(Life, _Plan) -> Life.
 
 %% The step `meet' has waited for this VM, if no other one was starting.
 note_meeting(#life{host = Host, from = From, ready = Ready} = Life, Lives, Entries) ->
