@@ -18,6 +18,7 @@
     global_works_soon_after_an_address_has_vanished/1,
     a_stranger_at_the_address_ends_all_channels/1,
     a_member_that_gets_the_address_much_later_ends_the_channel/1,
+    a_death_behind_a_netsplit_is_known_after_the_heal/1,
     a_sign_of_life_voids_a_closed_port/1,
     a_forgotten_flow_ends_no_relaxed_link/1,
     a_rejection_for_seconds_ends_no_relaxed_link/1,
@@ -43,6 +44,7 @@ all() ->
         global_works_soon_after_an_address_has_vanished,
         a_stranger_at_the_address_ends_all_channels,
         a_member_that_gets_the_address_much_later_ends_the_channel,
+        a_death_behind_a_netsplit_is_known_after_the_heal,
         a_sign_of_life_voids_a_closed_port,
         a_forgotten_flow_ends_no_relaxed_link,
         a_rejection_for_seconds_ends_no_relaxed_link,
@@ -105,6 +107,18 @@ a_member_that_gets_the_address_much_later_ends_the_channel(Config) ->
     ?assertEqual([], cluster:run(A, fun sleeping:inbox/1, [B])),
     ok = netns:join(start(Config, successor, b, []), A),
     await_down([A], B).
+
+%% The netsplit is a cut in one direction, and outlasts the links.
+a_death_behind_a_netsplit_is_known_after_the_heal(Config) ->
+    Env = [{idle_timeout_ms, 3000}, {keep_alive_ms, 500}],
+    [A, B] = connect([start(Config, Name, Name, Env) || Name <- [a, b]]),
+    ok = filter(Config, b, input, "drop"),
+    ok = await_verdicts([A], B),
+    true = cluster:await_equal(A, {erlang, nodes, [connected]}, [], ?SOON),
+    ok = cluster:kill(B),
+    ?assertEqual([], cluster:call(A, barrel_p2p_deaths, list, [])),
+    ok = netns:rules(?config(machines, Config), b, "flush ruleset"),
+    await_end([A], B).
 
 %%%===================================================================
 %%% Pauses
@@ -220,7 +234,13 @@ filter(Config, Machine, Hook, Rule) ->
     netns:filter(?config(machines, Config), Machine, Hook, Rule).
 
 await_down(Nodes, Victim) ->
-    [?assertEqual(connection_closed, sleeping:await_down(Node, Victim, ?SOON)) || Node <- Nodes -- [Victim]].
+    Others = Nodes -- [Victim],
+    [?assertEqual(connection_closed, sleeping:await_down(Node, Victim, ?SOON)) || Node <- Others],
+    await_end(Others, Victim).
+
+await_end(Nodes, Victim) ->
+    HasEnded = fun() -> lists:keymember(Victim, 1, barrel_p2p_deaths:list()) end,
+    [true = cluster:await(Node, HasEnded, ?SOON) || Node <- Nodes].
 
 await_refusal(Node) ->
     HasRefused = fun() -> lists:keymember(refused, 1, maps:get(handshakes, barrel_p2p_endpoint:info())) end,
@@ -231,6 +251,7 @@ survive_pause(Observers, Paused, During) ->
     ok = cluster:signal(Paused, "STOP"),
     ok = During(),
     ok = await_verdicts(Observers, Paused),
+    [?assertEqual([], cluster:call(Node, barrel_p2p_deaths, list, [])) || Node <- Observers],
     ok = cluster:signal(Paused, "CONT"),
     lists:foreach(fun(Node) -> sleeping:assert_survived(Node, Paused) end, Observers).
 

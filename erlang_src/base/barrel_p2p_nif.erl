@@ -368,6 +368,7 @@
     | {partitioned, boolean()}
     | {reported_dead, Name :: binary(), Incarnation :: non_neg_integer()}
     | {questioned, Name :: binary()}
+    | {sign, life | vacancy | closed_port, {Name :: binary(), Incarnation :: non_neg_integer()}}
     | {service_up, Name :: binary(), Key :: binary(), Value :: binary()}
     %% `Name' is empty if the node is already forgotten.
     | {service_down, Name :: binary(), Key :: binary(), Value :: binary(),

@@ -14,7 +14,7 @@
 %% API
 -export([list/0]).
 %% Internal
--export([start_link/0, put_member/2, notify/1, to_run/2]).
+-export([start_link/0, put_member/2, handle_sign/2, notify/1, to_run/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -61,6 +61,16 @@ start_link() ->
 -spec put_member(node(), barrel_p2p_directory:member()) -> ok.
 put_member(Node, #{incarnation := Incarnation, status := Status} = Member) ->
     notify({member, to_run(Node, Member), Incarnation, Status}).
+
+%% @private Reports a sign from the gossip node. Without `icmp_hints', a closed port is no vacancy.
+-spec handle_sign(life | vacancy | closed_port, run()) -> ok.
+handle_sign(closed_port, Run) ->
+    case barrel_p2p_config:get(icmp_hints) of
+        true -> notify({vacancy, Run});
+        false -> ok
+    end;
+handle_sign(Sign, Run) ->
+    notify({Sign, Run}).
 
 %% @private
 -spec notify(barrel_p2p_death_rule:event()) -> ok.
@@ -136,12 +146,13 @@ apply_event(Event, #state{rule = Rule} = State) ->
 %%% The entries
 %%%===================================================================
 
-%% A run that stays in an entry counts only once, so that a sign of life outdates it.
+%% A run that stays in an entry counts only once, so that a sign of life outdates it. The evidence
+%% of the other node may rest on a closed port.
 apply_entry({put, Node, 0, Value}, #state{others = Others} = State) ->
     Runs = decode_runs(Value),
     New = Runs -- maps:get(Node, Others, []),
-    Apply = fun(Run, Acc) -> apply_event({vacancy, Run}, Acc) end,
-    lists:foldl(Apply, State#state{others = Others#{Node => Runs}}, New);
+    lists:foreach(fun(Run) -> handle_sign(closed_port, Run) end, New),
+    State#state{others = Others#{Node => Runs}};
 apply_entry({remove, Node, 0}, #state{others = Others} = State) ->
     State#state{others = maps:remove(Node, Others)};
 apply_entry(_OfALaterRelease, State) ->

@@ -569,7 +569,9 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
     State;
 handle_event({reported_dead, Name, Incarnation}, State) ->
     ok = barrel_p2p_dist_watch:handle_death_report(node_of(Name), Incarnation),
-    ok = barrel_p2p_deaths:notify({vacancy, {Name, Incarnation}}),
+    State;
+handle_event({sign, Sign, Run}, State) ->
+    ok = barrel_p2p_deaths:handle_sign(Sign, Run),
     State;
 handle_event({questioned, Name}, State) ->
     case node_of(Name) of

@@ -36,7 +36,7 @@ start() ->
 -spec run_round(round()) -> ok.
 run_round({Number, Keys}) ->
     Members = [Row || {_, #{key := Key}} = Row <- barrel_p2p_directory:rows(), is_map_key(Key, Keys)],
-    Unreachable = [Node || {Node, #{status := unreachable}} <- Members],
+    Unreachable = [Row || {_, #{status := unreachable}} = Row <- Members],
     lists:foreach(fun forget/1, Unreachable),
     Up = [Key || {_, #{key := Key, status := up}} <- Members],
     Ended = select_ended(Number, Up, Keys),
@@ -48,7 +48,8 @@ run_round({Number, Keys}) ->
 %%%===================================================================
 
 %% A node without a majority keeps an unreachable member until this broadcast.
-forget(Node) ->
+forget({Node, Member}) ->
+    ok = barrel_p2p_deaths:handle_sign(vacancy, barrel_p2p_deaths:to_run(Node, Member)),
     case barrel_p2p_join:forget(Node) of
         ok ->
             ok = barrel_p2p_remembered:delete(Node),

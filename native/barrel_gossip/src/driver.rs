@@ -4,6 +4,7 @@ mod clock;
 mod doubts;
 mod events;
 mod links;
+mod signs;
 mod thread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,7 +30,8 @@ use super::dials::Dials;
 use super::keys::NodeKeys;
 use super::map_limits::LimitWatch;
 use super::maps::{MapRequest, Opening, Page, Persistence};
-use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
+use super::places::Places;
+use super::{Announcement, GossipChannel, GossipHooks, Notification, Run, Settings, Shared, Sign};
 use crate::persist::{Disk, DiskError, Report, StoredMaps};
 
 /// Inputs handled per loop iteration, beyond the first, before outputs are executed.
@@ -48,7 +50,7 @@ pub(super) enum Input {
     /// A gossip stream is ready. Either side may have opened it.
     Up {
         link: Link,
-        name: NodeName,
+        run: Run,
         peer: NodeId,
         address: SocketAddr,
         channel: Arc<GossipChannel>,
@@ -63,6 +65,10 @@ pub(super) enum Input {
     Superseded(NodeName),
     /// A stream to this peer could not be opened.
     DialFailed(NodeName, OpenError),
+    /// A peer has closed its endpoint.
+    Shutdown(Run, NodeId),
+    /// A link to this address has ended, because the port has stayed closed.
+    ClosedPort(Run, SocketAddr),
     /// A request from the layer above, with its slot in the request queue.
     Call(NodeCall, OwnedSemaphorePermit),
     /// A map request from the layer above.
@@ -93,6 +99,7 @@ pub(super) struct Driver {
     hooks: Arc<dyn GossipHooks>,
     dials: Dials,
     links: BTreeMap<Link, PeerLink>,
+    places: Places,
     /// Links that have frames to read, in round-robin order.
     unread: VecDeque<Link>,
     /// Links whose send queue is full, until [`Input::Writable`].
@@ -118,6 +125,8 @@ struct PeerLink {
     name: NodeName,
     peer: NodeId,
     channel: Arc<GossipChannel>,
+    /// The run and its address, until they are in the [`Places`].
+    unplaced: Option<(Run, SocketAddr)>,
 }
 
 /// The disk, or why there is none.
@@ -171,6 +180,7 @@ impl Driver {
             hooks: Arc::clone(hooks),
             dials: Dials::new(settings.dial_timeout),
             links: BTreeMap::new(),
+            places: Places::default(),
             unread: VecDeque::new(),
             blocked: BTreeSet::new(),
             unread_timeout: settings.unread_timeout,
@@ -291,12 +301,19 @@ impl Driver {
         match input {
             Input::Up {
                 link,
-                name,
+                run,
                 peer,
                 address,
                 channel,
             } => {
-                self.on_up(shared, link, name, peer, channel);
+                let entry = PeerLink {
+                    name: run.name.clone(),
+                    peer,
+                    channel,
+                    unplaced: Some((run.clone(), address)),
+                };
+                self.report_sign(run, Sign::Life);
+                self.on_up(shared, link, entry);
                 self.report_ends(link, address);
             }
             Input::Readable(link) => self.unread.push_back(link),
@@ -307,6 +324,12 @@ impl Driver {
             Input::Closed(link, end) => self.on_closed(shared, link, &end),
             Input::Superseded(name) => self.on_superseded(shared, &name),
             Input::DialFailed(name, error) => self.on_dial_failed(shared, &name, &error),
+            Input::Shutdown(run, peer) => {
+                let now = self.now();
+                self.report_sign(run, Sign::Vacancy);
+                self.node.handle_peer_shutdown(now, peer);
+            }
+            Input::ClosedPort(run, address) => self.on_closed_port(run, address),
             Input::Call(call, _permit) => {
                 let now = self.now();
                 // A panic in the closure does not restart the node.

@@ -33,6 +33,7 @@ pub mod node_dir;
 mod peers;
 pub mod persist;
 mod pinned;
+mod places;
 mod reach;
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,7 @@ use self::inbox::Inbox;
 pub use self::map_limits::MapLimit;
 use self::maps::MapRequest;
 use self::peers::PeerStreams;
+pub use self::places::Run;
 use self::reach::Members;
 use crate::persist::{DiskError, StoreFile};
 
@@ -171,6 +173,13 @@ pub enum Notification {
         /// Its current state, or `None` if it was removed.
         info: Option<MemberInfo>,
     },
+    /// This node or another member has seen a sign about a run.
+    Sign {
+        /// The run, which need not be a member.
+        run: Run,
+        /// What was seen.
+        sign: Sign,
+    },
     /// A write has completed or failed. The events for its changes precede this reply.
     Written {
         /// The id given to [`Gossip::write`].
@@ -226,6 +235,18 @@ pub enum Notification {
         /// The result of the batch.
         outcome: BatchOutcome,
     },
+}
+
+/// An observation about a [`Run`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sign {
+    /// It has refuted a suspicion, or has a new link.
+    Life,
+    /// Another run has answered at its address, or its endpoint has shut down.
+    Vacancy,
+    /// Its port was closed, or the gossip node has a report of a vacancy, which may rest on that.
+    /// A firewall can cause this sign.
+    ClosedPort,
 }
 
 /// The result of a [`Gossip::query`].
@@ -384,6 +405,26 @@ impl Gossip {
             None
         };
         self.submit(Box::new(call))
+    }
+
+    /// Reports that a peer has closed its endpoint.
+    pub fn handle_peer_shutdown(&self, peer: &Peer) {
+        if let Some(run) = Run::of_peer(peer) {
+            // Sending fails only if the node has stopped.
+            let _ = self
+                .0
+                .inputs
+                .send(Input::Shutdown(run, keys::id(&peer.key)));
+        }
+    }
+
+    /// Reports a link that has ended because its port has stayed closed. It may have had no gossip
+    /// stream, as with a peer that was killed after it had left.
+    pub fn handle_closed_port(&self, peer: &Peer) {
+        if let Some(run) = Run::of_peer(peer) {
+            // Sending fails only if the node has stopped.
+            let _ = self.0.inputs.send(Input::ClosedPort(run, peer.address));
+        }
     }
 
     /// Updates the record of this node, if the announcement differs from the current one.
@@ -618,11 +659,6 @@ impl Gossip {
         self.0.attach_link(&channel, link, peer, name, stream);
         Some(channel)
     }
-
-    /// Returns the node id that belongs to a key.
-    pub fn id(key: &PublicKey) -> NodeId {
-        keys::id(key)
-    }
 }
 
 /// Reports changes of network interfaces while the gossip node exists.
@@ -660,7 +696,10 @@ impl Shared {
     ) {
         let up = Input::Up {
             link,
-            name: name.clone(),
+            run: Run {
+                name: name.clone(),
+                incarnation: peer.incarnation,
+            },
             peer: keys::id(&peer.key),
             address: peer.address,
             channel: Arc::clone(channel),

@@ -1,7 +1,7 @@
 //! Encodes gossip events as terms.
 
 use barrel_gossip::persist::{Denial, DiskError};
-use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, WriteFailure};
+use barrel_gossip::{Answer, MapLimit, MemberInfo, Notification, Sign, WriteFailure};
 use barrel_node::{
     Contact, CopiesError, DamagedKeys, Event, ForgetError, Limit, Mode, Progress, RemovalCause,
     Standing, WriteError,
@@ -20,6 +20,15 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             self::event(env, event, name.as_deref(), error.as_ref())
         }
         Notification::Member { name, info } => member(env, name, info.as_ref()),
+        Notification::Sign { run, sign } => {
+            let sign = match sign {
+                Sign::Life => "life",
+                Sign::Vacancy => "vacancy",
+                Sign::ClosedPort => "closed_port",
+            };
+            let run = (text(env, run.name.as_str()), run.incarnation);
+            (atom(env, "sign"), atom(env, sign), run).encode(env)
+        }
         Notification::Written { id, result } => {
             let result = match result {
                 Ok(()) => atoms::ok().encode(env),
@@ -216,7 +225,7 @@ fn event<'a>(
             let tag = atom(env, "older_node");
             (tag, text(env, name), atom(env, standing)).encode(env)
         }
-        Event::Questioned(_) | Event::Vacancy(_) => (atoms::questioned(), name).encode(env),
+        Event::Questioned(_) | Event::Vacancy { .. } => (atoms::questioned(), name).encode(env),
         Event::ClosedPort { incarnation, .. } => {
             (atoms::reported_dead(), name, incarnation).encode(env)
         }

@@ -13,7 +13,7 @@ use barrel_quic::identity::name::{NodeName, PeerName};
 use barrel_quic::identity::token::TokenTrust;
 use barrel_quic::identity::trust::TrustStore;
 use barrel_quic::link::Upper;
-use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretAnswer, SecretRequest, StreamEvents};
+use barrel_quic::seam::{Code, LinkEnd, LinkId, Peer, SecretAnswer, SecretRequest, StreamEvents};
 use barrel_quic::stream::Stream;
 use barrel_quic::stream::channel::Limits;
 use barrel_quic::util::pool::BACKGROUND;
@@ -245,15 +245,17 @@ impl Upper for Shared {
 
     fn up(&self, _link: LinkId, _peer: &Peer) {}
 
-    fn down(&self, _link: LinkId, _peer: &Peer, _end: &LinkEnd) {}
-
-    fn peer_shut_down(&self, peer: &Peer) {
-        if !peer.name.is_client()
+    fn down(&self, _link: LinkId, peer: &Peer, end: &LinkEnd) {
+        if *end == LinkEnd::Local(Code::Unanswered)
             && let Some(gossip) = self.running_gossip()
         {
-            let member = barrel_gossip::Gossip::id(&peer.key);
-            // If the gossip node is busy, the other peers still report it.
-            let _ = gossip.call(move |node, now| node.handle_peer_shutdown(now, member));
+            gossip.handle_closed_port(peer);
+        }
+    }
+
+    fn peer_shut_down(&self, peer: &Peer) {
+        if let Some(gossip) = self.running_gossip() {
+            gossip.handle_peer_shutdown(peer);
         }
     }
 

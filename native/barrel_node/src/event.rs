@@ -244,7 +244,12 @@ pub enum Event {
     Questioned(NodeId),
     /// Since the latest refutation of this member, some node has found its port closed, or another
     /// node at its address.
-    Vacancy(NodeId),
+    Vacancy {
+        /// The member.
+        node: NodeId,
+        /// The start of that member.
+        incarnation: u64,
+    },
     /// Another member has lost its link to this member because of a closed port or a shutdown.
     ClosedPort {
         /// The member whose port is closed.

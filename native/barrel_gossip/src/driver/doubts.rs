@@ -17,7 +17,7 @@ impl Driver {
                 };
                 self.pass_on_news(self.transport_name(*member), news);
             }
-            Event::Vacancy(member) => {
+            Event::Vacancy { node: member, .. } => {
                 self.pass_on_news(self.transport_name(*member), MemberNews::Vacancy);
                 self.check_if_unreachable(*member);
             }

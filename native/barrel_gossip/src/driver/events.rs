@@ -6,13 +6,14 @@ use barrel_quic::identity::name::NodeName;
 use barrel_quic::identity::token::Chain;
 
 use super::Driver;
-use crate::{Announcement, MemberInfo, Notification};
+use crate::{Announcement, MemberInfo, Notification, Run};
 
 impl Driver {
     /// Converts an event and queues it for the inbox.
     pub(super) fn emit_event(&mut self, event: Event) {
         self.log_event(&event);
         self.pass_on_doubt(&event);
+        self.pass_on_sign(&event);
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
@@ -48,7 +49,7 @@ impl Driver {
             | Event::JoinFailed(Contact::Peer(peer))
             | Event::ContactLeft(peer)
             | Event::Questioned(peer)
-            | Event::Vacancy(peer)
+            | Event::Vacancy { node: peer, .. }
             | Event::ClosedPort { node: peer, .. }
             | Event::Misbehaved { peer, .. }
             | Event::Incompatible { peer, .. } => Some(*peer),
@@ -71,6 +72,11 @@ impl Driver {
                     shared.members.lock().update(&name, member.as_ref());
                 }
                 let info = member.map(member_info);
+                if let (Some(info), Ok(name)) = (&info, NodeName::parse(&*name)) {
+                    let incarnation = info.endpoint_incarnation;
+                    self.places
+                        .handle_record(&Run { name, incarnation }, &info.addresses);
+                }
                 if let Some(info) = info
                     .as_ref()
                     .filter(|info| info.reachable && info.grant.is_some())

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{Driver, PeerLink};
 use crate::dials::UNUSED;
-use crate::{GossipChannel, Notification, Shared};
+use crate::{Notification, Shared};
 
 /// Bytes and frames read from one link before the next link is served.
 const READ_BYTES: usize = 64 << 10;
@@ -63,14 +63,9 @@ impl Driver {
         Some((self.links.get(&link)?.peer, link))
     }
 
-    pub(super) fn on_up(
-        &mut self,
-        shared: &Shared,
-        link: Link,
-        name: NodeName,
-        peer: NodeId,
-        channel: Arc<GossipChannel>,
-    ) {
+    pub(super) fn on_up(&mut self, shared: &Shared, link: Link, entry: PeerLink) {
+        let name = entry.name.clone();
+        let peer = entry.peer;
         shared.peers.lock().mark_received(&name, link);
         let mut contacts = self.dials.finish(&name);
         if shared.peers.lock().has_opened(&name) {
@@ -81,14 +76,7 @@ impl Driver {
                 contacts.push(Contact::Peer(peer));
             }
         }
-        self.links.insert(
-            link,
-            PeerLink {
-                name,
-                peer,
-                channel,
-            },
-        );
+        self.links.insert(link, entry);
         self.hooks.addresses_changed();
         let now = self.now();
         // A dial to this name under a different key has not reached the node that it meant.
@@ -159,6 +147,7 @@ impl Driver {
             return; // the peer is probably opening its own stream
         }
         tracing::debug!(peer = %name, reason = %error, "no gossip link");
+        self.check_places(name, error);
         let now = self.now();
         self.error = Some(error.clone());
         let contacts = self.dials.finish(name);
@@ -246,6 +235,7 @@ impl Driver {
             barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Gossip);
             self.node.handle_message(now, link, frame);
         }
+        self.place_peer(link);
         more
     }
 

@@ -18,11 +18,16 @@ use crate::{Link, NodeId, Now, wire};
 const VACANCY_BURST: u32 = 64;
 
 impl Node {
+    /// Whether both ends of a link see the same addresses, so that no NAT or relay is between them.
+    pub fn is_direct(&self, link: Link) -> bool {
+        let up = self.links.peer(link).and_then(|peer| self.links.up(peer));
+        up.is_some_and(|up| up.is_direct)
+    }
+
     /// Reports that a link has failed because ICMP says that the port of the peer is closed. That is
     /// evidence only on a direct link: a NAT says the same when it has lost a mapping or a rule.
     pub fn handle_closed_port(&mut self, now: Now, link: Link) {
-        let is_direct = |peer: &NodeId| self.links.up(*peer).is_some_and(|up| up.is_direct);
-        let peer = self.links.peer(link).filter(is_direct);
+        let peer = self.links.peer(link).filter(|_| self.is_direct(link));
         let report = peer.and_then(|peer| self.members.handle_closed_port(now.mono, peer));
         self.handle_link_down(now, link, LinkDown::Failed);
         if let Some(suspicion) = report {
@@ -45,7 +50,10 @@ impl Node {
         let Some(claim) = member.and_then(|member| self.members.state(member)) else {
             return;
         };
-        self.emit(Event::Vacancy(claim.member));
+        self.emit(Event::Vacancy {
+            node: claim.member,
+            incarnation: claim.incarnation,
+        });
         let rate = Rate::per_second(1, VACANCY_BURST);
         if self.vacancy_reports.try_take(now.mono, rate) {
             self.start_broadcast(now, Topic::VACANCY, wire::encode_claim(&claim));
@@ -69,7 +77,10 @@ impl Node {
             known.incarnation == claim.incarnation && known.refutation_seq <= claim.refutation_seq
         });
         if is_current {
-            self.emit(Event::Vacancy(claim.member));
+            self.emit(Event::Vacancy {
+                node: claim.member,
+                incarnation: claim.incarnation,
+            });
         }
         if id.topic == Topic::CLOSED_PORT {
             self.members

@@ -94,7 +94,8 @@ fn a_vacancy_reaches_all_members_ends_none_and_cannot_flood_them() {
         net.act(ids[1], |node| node.report_vacancy(now, &name));
     }
     net.run(Duration::from_secs(10));
-    let is_vacancy = |event: &Event| matches!(event, Event::Vacancy(node) if *node == ids[0]);
+    let is_vacancy =
+        |event: &Event| matches!(event, Event::Vacancy { node, .. } if *node == ids[0]);
     let is_end = |event: &Event| matches!(event, Event::NodeDown { .. } | Event::ClosedPort { .. });
     assert_eq!(net.count(ids[2], is_vacancy), 64);
     assert_eq!(net.count(ids[2], is_end), 0);
