@@ -109,7 +109,6 @@ init([]) ->
     ok = barrel_p2p_member_tags:create_table(),
     ok = barrel_p2p_pg_window:create_table(),
     ok = barrel_p2p_streams:create_table(),
-    ok = barrel_p2p_first_join:create_table(),
     ok = barrel_p2p_lifecycle:create_table(barrel_p2p_mode:situation()),
     ok = barrel_p2p_coordination:create_table(),
     ok = barrel_p2p_voter_roster:create_table(),

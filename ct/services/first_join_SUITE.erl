@@ -121,7 +121,7 @@ an_empty_or_silent_contact_does_not_hide_a_name(Config) ->
         Lookup = start_lookup(old),
         ok = barrel_p2p:join(Seed),
         ?assertMatch({ok, Seed, _}, await_lookup(Lookup)),
-        ?assert(barrel_p2p_first_join:time_left() > 0)
+        ?assert(barrel_p2p_lifecycle:first_join_ms() > 0)
     end).
 
 a_silent_seed_delays_many_callers_once(Config) ->
@@ -175,7 +175,7 @@ hits_via_names_and_library_processes_do_not_wait(Config) ->
         _ = sys:replace_state(Map, Miss),
         _ = sys:replace_state(barrel_p2p_registry, Miss),
         _ = sys:replace_state(barrel_p2p_gossip, Miss),
-        ?assert(barrel_p2p_first_join:time_left() > 0)
+        ?assert(barrel_p2p_lifecycle:first_join_ms() > 0)
     end).
 
 start(Config, Name, Opts) ->

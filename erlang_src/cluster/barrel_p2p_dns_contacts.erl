@@ -94,13 +94,10 @@ explain(Reason) ->
 init([]) ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     self() ! start_round,
-    Status = maps:put(pending, barrel_p2p_contacts:unnamed() =/= [], ?NO_STATUS),
+    MayJoin = barrel_p2p_endpoint:name(undefined) =/= undefined,
+    Status = maps:put(pending, MayJoin andalso barrel_p2p_contacts:unnamed() =/= [], ?NO_STATUS),
     ok = barrel_p2p_lifecycle:report({dns, Status}),
-    ok = maybe_begin_join(Status),
     {ok, #state{status = Status}}.
-
-maybe_begin_join(#{pending := true}) -> barrel_p2p_first_join:add_contact(unnamed);
-maybe_begin_join(#{pending := false}) -> ok.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, status() | {error, unknown_call}, #state{}}.
 handle_call(status, _From, #state{status = Status} = State) ->
@@ -110,7 +107,6 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({round_ended, State}, _Before) ->
-    ok = barrel_p2p_first_join:remove_contact(unnamed),
     {noreply, finish_round(State)};
 %% A new endpoint has no links, and does not know where the contacts over TCP are.
 handle_cast({endpoint, opened}, State) ->

@@ -221,11 +221,16 @@ new() ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     %% after a restart of this process the table still lists the members, but the neighbours are unknown
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
-    %% the start of the application may return before these contacts are dialled
-    lists:foreach(fun barrel_p2p_first_join:add_contact/1, barrel_p2p_contacts:names() -- [node()]),
     ok = barrel_p2p_lifecycle:set_driver(self()),
     Started = update_lifecycle(started, update_contacts(#state{present = Present})),
-    lists:foldl(fun update_lifecycle/2, Started, maps:keys(Present)).
+    lists:foldl(fun update_lifecycle/2, Started, maps:keys(Present) ++ list_first_dials()).
+
+%% The start of the application may return before these dials begin, and a lookup must wait for them.
+list_first_dials() ->
+    case barrel_p2p_endpoint:name(undefined) of
+        undefined -> [];
+        Own -> [{dialling, Node, stranger} || Node <- barrel_p2p_contacts:names(), Node =/= Own]
+    end.
 
 %% @private Starts the gossip node of the open endpoint, or a standalone one.
 -spec start(state()) -> state().
@@ -241,18 +246,10 @@ output(Output, #state{outputs = Outputs} = State) ->
     State#state{outputs = [Output | Outputs]}.
 
 update_lifecycle(Event, State) ->
-    ok = update_first_join(Event),
     lists:foldl(fun output/2, State, barrel_p2p_lifecycle:handle_event(Event)).
 
 update_contacts(State) ->
     update_lifecycle({configured, barrel_p2p_lifecycle:configured_contacts()}, State).
-
-update_first_join({dialling, Node, _}) -> barrel_p2p_first_join:add_contact(Node);
-update_first_join({contact_joined, Node, _}) -> barrel_p2p_first_join:remove_contact(Node);
-update_first_join({join_failed, Node, _Reason}) -> barrel_p2p_first_join:remove_contact(Node);
-update_first_join({join_ended, Node}) -> barrel_p2p_first_join:remove_contact(Node);
-update_first_join(Event) when Event =:= leave; Event =:= name_lost -> barrel_p2p_first_join:remove_contacts();
-update_first_join(_Event) -> ok.
 
 note_dial(Name, ok, State) -> update_lifecycle({dialling, node_of(Name), standing(Name)}, State);
 note_dial(_Name, {error, _}, State) -> State.

@@ -265,15 +265,26 @@ identify(Address) ->
 start_identify(Contact, Then) ->
     case barrel_p2p_endpoint:info() of
         #{mode := member} ->
-            ok = barrel_p2p_first_join:add_contact(Contact),
+            ok = report_dial({dialling, Contact, stranger}),
             Identify = fun() ->
-                _ = finish_identify(identify_host(Contact), Contact, Then),
-                barrel_p2p_first_join:remove_contact(Contact)
+                try
+                    finish_identify(identify_host(Contact), Contact, Then)
+                after
+                    report_dial({join_ended, Contact})
+                end
             end,
             _ = barrel_p2p_spawn:when_possible(fun() -> proc_lib:spawn(Identify) end),
             ok;
         _ ->
             {error, not_listening}
+    end.
+
+report_dial(Event) ->
+    try
+        barrel_p2p_lifecycle:report(Event)
+    catch
+        %% the endpoint outlives the application
+        error:badarg -> ok
     end.
 
 finish_identify({ok, Node}, Contact, Then) when Node =:= node() ->

@@ -176,7 +176,7 @@ list_services() ->
     barrel_p2p_services:names().
 
 %% @doc Returns one process with this name, and its node if it is remote. Waits for an unknown name
-%% up to 500 ms per retry or, without `retries', as {@link barrel_p2p_first_join} says.
+%% up to 500 ms per retry or, without `retries', for {@link barrel_p2p_lifecycle:first_join_ms/0}.
 -spec whereis_service(name(), options()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
     Wait = retry_timeout(maps:get(retries, Options, 0)),
@@ -186,7 +186,7 @@ whereis_service(Name, Options) ->
             ok = gen_server:call(?MODULE, {await, barrel_p2p_canonical:normalize(Name), Wait}, infinity),
             whereis_service(Name, Options#{retries => 0});
         [] when not is_map_key(retries, Options) ->
-            ok = await_first_join(Name, barrel_p2p_first_join:time_left()),
+            ok = await_first_join(Name, barrel_p2p_lifecycle:first_join_ms()),
             %% also without a wait, because the join may have ended since the first read
             whereis_service(Name, Options#{retries => 0});
         [] ->
@@ -200,11 +200,13 @@ whereis_service(Name, Options) ->
 
 await_first_join(_Name, 0) ->
     ok;
+%% The processes of this application never wait. They run callbacks of the user, such as log handlers,
+%% validators and discovery backends, and the join may depend on them.
 await_first_join(Name, Ms) ->
     try
-        case barrel_p2p_first_join:may_wait() of
-            true -> gen_server:call(?MODULE, {await_first_join, barrel_p2p_canonical:normalize(Name)}, Ms);
-            false -> ok
+        case application:get_application() of
+            {ok, barrel_p2p} -> ok;
+            _ -> gen_server:call(?MODULE, {await_first_join, barrel_p2p_canonical:normalize(Name)}, Ms)
         end
     catch
         %% the time is up, or the server has exited
@@ -331,7 +333,7 @@ choose(nearest, Pids) ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    ok = barrel_p2p_listeners:add(barrel_p2p_first_join, ?MODULE),
+    ok = barrel_p2p_listeners:add(barrel_p2p_lifecycle, ?MODULE),
     %% registrations and subscriptions survive a restart of this process
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
     %% a million exits may arrive at once, and a long mailbox on the heap would slow every garbage collection
@@ -366,8 +368,10 @@ handle_call({await, Name, Ms}, From, #state{waiting = Waiting} = State) ->
             {reply, ok, State}
     end;
 handle_call({await_first_join, Name}, From, #state{first_lookups = Lookups} = State) ->
-    case barrel_p2p_services:pids(Name) =:= [] andalso barrel_p2p_first_join:time_left() > 0 of
+    Ms = barrel_p2p_lifecycle:first_join_ms(),
+    case barrel_p2p_services:pids(Name) =:= [] andalso Ms > 0 of
         true ->
+            ok = maybe_time_first_lookups(Ms, Lookups),
             Others = maps:get(Name, Lookups, []),
             {noreply, State#state{first_lookups = Lookups#{Name => [From | Others]}}};
         false ->
@@ -417,7 +421,7 @@ handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Wait
             State
     end;
 handle_other_info(first_join_changed, #state{first_lookups = Lookups} = State) ->
-    case barrel_p2p_first_join:time_left() of
+    case barrel_p2p_lifecycle:first_join_ms() of
         0 -> lists:foldl(fun wake_first_lookups/2, State, maps:keys(Lookups));
         _ -> State
     end;
@@ -621,6 +625,13 @@ wake_waiters({service_registered, Name, _Node}, #state{waiting = Waiting} = Stat
     wake_first_lookups(Name, State#state{waiting = maps:remove(Name, Waiting)});
 wake_waiters(_Change, State) ->
     State.
+
+%% No event reports that the time of the first join is up.
+maybe_time_first_lookups(Ms, Lookups) when map_size(Lookups) =:= 0 ->
+    _ = erlang:send_after(Ms, self(), first_join_changed),
+    ok;
+maybe_time_first_lookups(_Ms, _Lookups) ->
+    ok.
 
 wake_first_lookups(Name, #state{first_lookups = Lookups} = State) ->
     lists:foreach(fun(From) -> gen_server:reply(From, ok) end, maps:get(Name, Lookups, [])),
