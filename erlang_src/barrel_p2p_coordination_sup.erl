@@ -6,7 +6,7 @@
 %%% <pre>
 %%% barrel_p2p_coordination_sup (rest_for_one)
 %%%   barrel_p2p_voter_roster     knows which nodes take part, work and drain
-%%%   barrel_p2p_voter_server     agrees on the voters, and keeps them on disk
+%%%   barrel_p2p_voter_server     agrees on the voters, and makes a start wait for them
 %%%   barrel_p2p_fences           keeps the highest fence on disk
 %%%   barrel_p2p_grantor          grants leases to the candidates of all nodes
 %%%   barrel_p2p_ring_default     acquires and releases partitions
@@ -14,7 +14,6 @@
 %%%   barrel_p2p_ownership        gives singletons and partitions their tenures
 %%%   barrel_p2p_leader_candidates  holds the candidates of all nodes
 %%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
-%%%   barrel_p2p_majority         decides when a start has reached a majority
 %%%   barrel_p2p_reminder_claims  orders concurrent writers of one reminder
 %%% </pre>
 -module(barrel_p2p_coordination_sup).
@@ -41,7 +40,6 @@ init([]) ->
         worker(barrel_p2p_ownership),
         worker(barrel_p2p_leader_candidates),
         worker(barrel_p2p_reminder_server, [barrel_p2p_job_pools]),
-        worker(barrel_p2p_majority),
         worker(barrel_p2p_reminder_claims)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}}.

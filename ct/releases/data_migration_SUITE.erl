@@ -237,7 +237,7 @@ a_node_that_lacks_only_the_number_votes_on_a_full_disk(Config) ->
     ok = fill(Disk),
     A = compat_sample:start_node(Sample, a, #{}),
     cluster:await_log(A, cluster:has_text(["cannot be migrated", "can read its files"]), ?WAIT_MS),
-    cluster:await(A, fun() -> barrel_p2p_voter_server:read_view() =/= none end, ?WAIT_MS),
+    cluster:await(A, fun() -> element(1, sys:get_state(barrel_p2p_voter_server)) =/= unread end, ?WAIT_MS),
     ?assertEqual([], diagnose(A)),
     ok = make_room(Disk),
     await_number(maps_dir(Sample, a)).

@@ -8,7 +8,7 @@
 %%% runs every suite that calls `check/3', `rounds/2', `first/2' or `is_full/0'.
 -module(prove).
 
--export([is_full/0, rounds/2, first/2, timetrap/2, check/3]).
+-export([with_seed/2, is_full/0, rounds/2, first/2, timetrap/2, check/3]).
 
 -export_type([failures/0]).
 
@@ -66,4 +66,12 @@ write_row(Kind, Rounds, Failed, Start) ->
     case os:getenv(?TABLE) of
         Unset when Unset =:= false; Unset =:= "" -> ok;
         File -> ok = file:write_file(File, io_lib:format("~ts|~b|~b|~.1f~n", [Kind, Rounds, Failed, Seconds]), [append])
+    end.
+
+%% @doc Runs a random check, and adds its seed to an error.
+with_seed(Seed, Check) ->
+    try
+        Check(Seed)
+    catch
+        error:Reason:Stack -> erlang:raise(error, {{seed, Seed}, Reason}, Stack)
     end.

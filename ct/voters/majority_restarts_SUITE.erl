@@ -172,7 +172,7 @@ a_wait_outlasts_crashes(Config) ->
         cluster:kill_process(A, Name),
         assert_waits(A, voters, [B])
     end,
-    lists:foreach(Crash, [barrel_p2p_majority, barrel_p2p_voter_server, barrel_p2p_gossip]),
+    lists:foreach(Crash, [barrel_p2p_voter_server, barrel_p2p_gossip]),
     await_working([A, start(Config, b, 2)]),
     assert_carts(A, [A, B]).
 

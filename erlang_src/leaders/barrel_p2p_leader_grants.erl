@@ -130,7 +130,7 @@ list_open(Now, #grants{leases = Leases, inherited = {_, Inherited}}) ->
     [Lease || {_, _, Expiry} = Lease <- Own ++ Others, Now < Expiry].
 
 %% @doc Honours the result of {@link read_duties/3} on other nodes.
--spec take_over(Now :: integer(), [{Name :: term(), holder(), Ms :: integer()}], SilentMs :: integer(), grants()) ->
+-spec take_over(Now :: integer(), [{Name :: term(), holder(), Ms :: integer()}], SilentMs :: timeout(), grants()) ->
     grants().
 take_over(Now, Leases, SilentMs, #grants{inherited = {_, Before}, released = Released} = Grants) ->
     Add = fun({Name, Holder, Ms}, Inherited) ->

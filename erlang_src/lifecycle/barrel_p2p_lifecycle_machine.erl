@@ -101,7 +101,7 @@
     | {refused_by, [barrel_p2p_lifecycle_contacts:failure()]}
     | syncing.
 %% For the rule `majority'. A start is `settled' when each contact has been joined or has failed.
--type start_status() :: {waiting, round(), dialling | settled} | joining | working | leaving.
+-type start_status() :: {waiting, round(), dialling | settled} | joining | working.
 
 -record(machine, {
     phase :: phase(),
@@ -292,8 +292,8 @@ majority_wait(#machine{}) -> none.
 
 %% @doc Returns how far the start is. The event `majority' answers `waiting'.
 -spec start_status(machine()) -> start_status().
-start_status(#machine{phase = Phase, leaving_callers = Callers}) when Phase =:= left; Callers > 0 ->
-    leaving;
+start_status(#machine{phase = left}) ->
+    joining;
 start_status(#machine{phase = {shut_out, _}}) ->
     joining;
 start_status(#machine{role = working}) ->
@@ -302,6 +302,8 @@ start_status(#machine{phase = Phase}) when Phase =:= unnamed; Phase =:= refused 
     joining;
 start_status(#machine{min_members = {majority, _, reached}}) ->
     working;
+start_status(#machine{leaving_callers = Callers}) when Callers > 0 ->
+    joining;
 start_status(#machine{min_members = {majority, Round, _}, contacts = Contacts}) ->
     case barrel_p2p_lifecycle_contacts:is_settled(Contacts) of
         true -> {waiting, Round, settled};
@@ -681,8 +683,8 @@ changes(Before, After) ->
         {false, false} -> [changed]
     end.
 
-summarize(#machine{phase = Phase, role = Role, epoch = Epoch} = Machine) ->
-    {Phase, Role, Epoch, start_status(Machine)}.
+summarize(#machine{phase = Phase, role = Role, epoch = Epoch, leaving_callers = Callers} = Machine) ->
+    {Phase, Role, Epoch, Callers > 0, start_status(Machine)}.
 
 %% A driver that has just started has no timers.
 timer_changes(Event, Before, After) ->

@@ -14,7 +14,7 @@
 %% The voter
 -export([vote/1, check_ticket/2, to_own/3, memory/0, inherited_fence/0]).
 %% The reachable voters
--export([read_voters/0, margin/0, side/0, to_standing/1]).
+-export([read_voters/0, margin/0, side/0, to_standing/1, read_retirement/0]).
 %% Internal
 -export([create_table/0, set/1, clear/0]).
 
@@ -38,7 +38,13 @@
     voter := barrel_p2p_voter_value:voter() | none,
     memory := memory()
 }.
--type state() :: #{voters := voters() | none, own := own() | none, fence := non_neg_integer()}.
+-type retirement() :: {drain | stop, barrel_p2p_voter_policy:retirement()}.
+-type state() :: #{
+    voters := voters() | none,
+    own := own() | none,
+    fence := non_neg_integer(),
+    retirement := retirement() | none
+}.
 
 %% The keys of state(), and `margin'
 -define(TABLE, ?MODULE).
@@ -187,6 +193,11 @@ to_standing(Margin) when Margin > 0 -> majority;
 to_standing(0) -> half;
 to_standing(_Margin) -> minority.
 
+%% @doc Returns the departure that this node has announced, and how far it is with giving up its vote.
+-spec read_retirement() -> retirement() | none.
+read_retirement() ->
+    read(retirement, none).
+
 read(Key, Default) ->
     barrel_p2p_ets:get(?TABLE, Key, Default).
 
@@ -216,4 +227,4 @@ to_margin(#{value := Value, reachable := Reachable}) -> barrel_p2p_voter_value:m
 %% @private Removes the value of this node.
 -spec clear() -> ok.
 clear() ->
-    set(#{voters => none, own => none, fence => inherited_fence()}).
+    set(#{voters => none, own => none, fence => inherited_fence(), retirement => none}).

@@ -31,10 +31,11 @@ read_migrated(Dir) ->
         Read -> Read
     end.
 
-decode({ok, #{disk := Disk, agreed := Agreed}}, FileId) ->
+decode({ok, #{disk := Disk, agreed := Agreed} = Term}, FileId) ->
+    Own = #{disk => Disk, awaited => maps:get(awaited, Term, barrel_p2p_voter_memory:no_awaited())},
     case decode_agreed(Agreed) of
-        {ok, FileId, Stored} -> {written, Stored#{disk => Disk}};
-        {ok, _OtherFile, Stored} -> {unwritten, to_copy(Stored#{disk => Disk})};
+        {ok, FileId, Stored} -> {written, maps:merge(Stored, Own)};
+        {ok, _OtherFile, Stored} -> {unwritten, to_copy(maps:merge(Stored, Own))};
         error -> {error, damaged}
     end;
 decode({ok, _Other}, _FileId) ->
@@ -109,9 +110,9 @@ replace(File, Stored) ->
         {error, _} = Error -> Error
     end.
 
-encode(#{disk := Disk, value := Value} = Stored, FileId) ->
+encode(#{disk := Disk, value := Value, awaited := Awaited} = Stored, FileId) ->
     Agreed = maps:with([original, term, fence], Stored),
-    #{disk => Disk, agreed => Agreed#{file_id => FileId, value => encode_value(Value)}}.
+    #{disk => Disk, agreed => Agreed#{file_id => FileId, value => encode_value(Value)}, awaited => Awaited}.
 
 encode_value(none) -> none;
 encode_value(Value) -> barrel_p2p_voter_value:encode(Value).

@@ -8,13 +8,32 @@
 -module(barrel_p2p_voter_duties).
 
 %% API
--export([read/0, take_over/1]).
+-export([prepare_answer/2, keep_silent/0]).
 
 -type duties() :: barrel_p2p_voter_machine:duties().
 
-%% @doc Returns the duties of this node. They cover each vote that it has given by an older value than
-%% the one that {@link barrel_p2p_quorum} has now.
--spec read() -> {ok, duties()} | error.
+%% @doc Takes these duties over, and returns what the answer to their step carries.
+-spec prepare_answer(duties() | none, with_duties | without_duties) -> {ok, duties() | none} | error.
+prepare_answer(TakeOver, Reply) ->
+    case {take_over(TakeOver), Reply} of
+        {ok, with_duties} ->
+            read();
+        {ok, without_duties} ->
+            ok = flush_maps(),
+            {ok, none};
+        {error, _} ->
+            error
+    end.
+
+%% @doc Makes this node grant no lease until all have ended that it does not know.
+-spec keep_silent() -> ok.
+keep_silent() ->
+    %% a grantor that starts is silent too
+    _ = call_grantor({take_duties, #{leases => [], silent_ms => infinity}}),
+    ok.
+
+%% The duties cover each vote that this node has given by an older value than the one that
+%% `barrel_p2p_quorum' has now.
 read() ->
     case call_grantor(read_duties) of
         {ok, #{fence := Fence} = Duties} ->
@@ -29,11 +48,12 @@ read_mark() ->
     Skipped = lists:map(fun barrel_p2p_map_sup:id/1, InMemory),
     [Part || {Map, _Ranges} = Part <- barrel_p2p_map_mark:new(), not lists:member(Map, Skipped)].
 
-%% @doc Waits until this node honours the leases, and has the writes on its disk.
--spec take_over(duties()) -> ok | error.
+%% Waits until this node honours the leases, and has the writes.
+take_over(none) ->
+    ok;
 take_over(#{marks := Marks} = Duties) ->
     case call_grantor({take_duties, Duties}) =/= error andalso lists:all(fun fetch/1, Marks) of
-        true -> flush_maps();
+        true -> ok;
         false -> error
     end.
 

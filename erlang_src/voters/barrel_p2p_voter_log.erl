@@ -8,7 +8,7 @@
 -export([report_force/2, report_rival/1]).
 
 %% @doc Reports that this node has begun a lineage without these voters.
--spec report_force(younger_of_two | heirs | restarted | forget, Without :: [binary()]) -> ok.
+-spec report_force(barrel_p2p_voter_machine:force(), Without :: [binary()]) -> ok.
 report_force(Cause, Without) ->
     barrel_p2p_log:report(warning, "the voters go on without the consent of a majority", #{
         without => unicode:characters_to_binary(barrel_p2p_majority_text:list(Without)),
@@ -16,8 +16,10 @@ report_force(Cause, Without) ->
         remedy => <<"none if those disks are gone; if their nodes still run, repair the network or stop them">>
     }).
 
-explain(younger_of_two) -> <<"one of two voters is unreachable, and a new node replaces it">>;
+explain(younger_of_two) -> <<"one of two voters has ended, and a new node replaces it">>;
 explain(heirs) -> <<"all missing voters have returned with empty or restored disks">>;
+explain(departed) -> <<"the missing voters have ended in a drain or a stop, before they could retire">>;
+explain(retired) -> <<"the missing voters have ended, and a node that has drained takes over again">>;
 explain(restarted) -> <<"the cluster has started by force-start, or from restored disks">>;
 explain(forget) -> <<"an operator has forgotten a voter">>.
 

@@ -18,7 +18,7 @@
 %%%    ^ ^                                  |
 %%%    | |  a newer value, or no consent    v
 %%%    | +------------------------------ confirm    they accept (old, old) under this term
-%%%    |          from any step             |
+%%%    |          from any step             |       (until here, a departure ends the change)
 %%%    |                                    v
 %%%    |  tick            a higher term   joint     they accept (old, new), and answer with their duties
 %%%    +------- resting &lt;--------------     |
@@ -37,23 +37,25 @@
 %%% writes to maps.
 %%%
 %%% The driver writes {@link stored/1} to disk, and lets quorums see the value, before it sends an answer.
+%%% It performs all other effects before that write, because no term is used twice.
 %%% Values also spread without requests: a few nodes publish theirs, and each node adopts the best one.
 -module(barrel_p2p_voter_machine).
 
 %% API
 -export([new/2, new_disk/1, handle_event/3]).
 %% Reading
--export([stored/1, value/1, current/2, complete_view/2]).
+-export([stored/1, value/1, current/2, complete_view/2, check_retirement/2]).
 
--export_type([machine/0, stored/0, event/0, effect/0, message/0, duties/0, answer_id/0]).
+-export_type([machine/0, stored/0, event/0, effect/0, message/0, duties/0, answer_id/0, force/0]).
 
 -type name() :: barrel_p2p_voter_value:name().
 -type disk() :: barrel_p2p_voter_value:disk().
 -type voter() :: barrel_p2p_voter_value:voter().
 -type value() :: barrel_p2p_voter_value:value().
 -type term_number() :: barrel_p2p_voter_value:term_number().
--type view() :: barrel_p2p_voter_policy:view().
+-type view() :: barrel_p2p_voter_member:view().
 -type step() :: prepare | confirm | joint | gather | carry | settle.
+-type force() :: barrel_p2p_voter_force:cause() | restarted | forget.
 -type answer_id() :: {term_number(), step()}.
 -type stored() :: #{
     disk := disk(),
@@ -63,7 +65,8 @@
     term := term_number(),
     value := value() | none,
     %% the highest fence that it has taken over
-    fence := non_neg_integer()
+    fence := non_neg_integer(),
+    awaited := barrel_p2p_voter_memory:awaited()
 }.
 -type duties() :: #{
     leases := [{Name :: term(), Holder :: term(), Ms :: non_neg_integer()}],
@@ -77,7 +80,9 @@
     | {confirm | joint | settle, value()}
     | {gather | carry, value(), duties()}
     | {answer, answer_id(), disk(), duties() | none}
-    | {refusal, term_number(), value() | none}.
+    | {refusal, term_number(), value() | none}
+    %% the sender runs on this disk, and the receiver on a copy
+    | {original, disk()}.
 -type event() ::
     %% the view has changed
     check
@@ -96,7 +101,9 @@
     | {answer, To :: name(), answer_id(), TakeOver :: duties() | none, with_duties | without_duties}
     %% send `tick' after the period of repetitions, unless one is due already
     | set_timer
-    | {forced, Cause :: younger_of_two | heirs | restarted | forget, Without :: [name()]}
+    %% grant no lease until those of unknown voters have ended
+    | keep_silent
+    | {forced, force(), Without :: [name()]}
     | {lost_to_rival, Winner :: name()}.
 
 -record(change, {
@@ -116,6 +123,8 @@
     proposer = idle :: idle | resting | #change{},
     %% the value in the announcement of this node
     published = none :: value() | none,
+    seen = #{} :: barrel_p2p_voter_memory:seen(),
+    has_drained = false :: boolean(),
     %% at the last check
     had_quorum = false :: boolean()
 }).
@@ -136,7 +145,14 @@ new(Stored, Nonce) ->
 new_disk(Unique) ->
     <<Bytes:8/binary, _/binary>> = erlang:md5(term_to_binary(Unique)),
     Term = barrel_p2p_voter_value:first_term(),
-    #{disk => binary:encode_hex(Bytes), original => none, term => Term, value => none, fence => 0}.
+    #{
+        disk => binary:encode_hex(Bytes),
+        original => none,
+        term => Term,
+        value => none,
+        fence => 0,
+        awaited => barrel_p2p_voter_memory:no_awaited()
+    }.
 
 %% @doc Applies an event. The machine itself supplies what it knows of the own member of the view.
 -spec handle_event(event(), view(), machine()) -> {[effect()], machine()}.
@@ -151,8 +167,10 @@ handle_event({message, From, Message}, View, Before) ->
         true -> {Effects, After};
         false -> then_check(Effects, View, After)
     end;
-handle_event(restarted, View, Machine) ->
-    {Effects, Forced} = force_without_quorum(restarted, own_set(View, Machine), View, Machine),
+handle_event(restarted, View, #machine{stored = #{awaited := Before} = Stored} = Machine) ->
+    Awaited = barrel_p2p_voter_memory:keep_present(complete_view(View, Machine), Before),
+    Begun = Machine#machine{stored = Stored#{awaited := Awaited}},
+    {Effects, Forced} = force_without_quorum(restarted, own_set(View, Begun), View, Begun),
     then_check(Effects, View, Forced);
 handle_event({forget, Name}, View, Machine) ->
     {Effects, Forced} = forget(Name, complete_view(View, Machine), Machine),
@@ -180,20 +198,37 @@ current(_View, Machine) ->
 %% @doc Fills in the own member of a view. That member is also the announcement of this node.
 -spec complete_view(view(), machine()) -> view().
 complete_view(#{name := Name, members := Members} = View, #machine{stored = Stored} = Machine) ->
-    #{disk := Disk, original := Original, value := Value} = Stored,
+    #{disk := Disk, original := Original, value := Value, awaited := Awaited} = Stored,
     Known = (map_get(Name, Members))#{disk => Disk, original => Original},
-    StuckAt = find_stuck_id(Value, View#{members := Members#{Name := Known}}),
+    Identified = View#{members := Members#{Name := Known}},
     Own = Known#{
         needs_value := map_get(needs_value, Known) andalso not barrel_p2p_voter_value:is_agreed(Value),
-        stuck_at => StuckAt,
+        has_drained => Machine#machine.has_drained,
+        awaits_copies => awaits_copies(Known, Awaited, Identified),
+        stuck_at => find_stuck_id(Value, Identified),
         published => Machine#machine.published
     },
-    View#{members := Members#{Name := Own}}.
+    View#{members := Members#{Name := Own}, seen => Machine#machine.seen, awaited => Awaited}.
+
+%% @doc Returns how far this node is with giving up its vote, if it departs.
+-spec check_retirement(view(), machine()) -> barrel_p2p_voter_policy:retirement().
+check_retirement(_View, #machine{proposer = #change{term = Term, step = Step}}) ->
+    {pending, {Term, Step}};
+check_retirement(View, #machine{stored = #{value := Value}} = Machine) ->
+    case barrel_p2p_voter_value:is_agreed(Value) of
+        true -> barrel_p2p_voter_policy:check_retirement(Value, complete_view(View, Machine));
+        false -> last
+    end.
+
+awaits_copies(#{phase := waiting}, #{uncopied := Uncopied}, View) ->
+    barrel_p2p_voter_value:select(barrel_p2p_voter_member:present(View), Uncopied) =/= Uncopied;
+awaits_copies(_Own, _Awaited, _View) ->
+    false.
 
 find_stuck_id(none, _View) ->
     none;
 find_stuck_id(Value, View) ->
-    case barrel_p2p_voter_policy:is_stuck(Value, View) of
+    case barrel_p2p_voter_member:is_stuck(Value, View) of
         true -> barrel_p2p_voter_value:id(Value);
         false -> none
     end.
@@ -224,6 +259,11 @@ handle_message(From, {prepare, Term, Id}, _View, #machine{stored = Stored} = Mac
         false ->
             refuse(From, Machine)
     end;
+handle_message(_From, {original, Disk}, _View, #machine{stored = #{disk := Own}} = Machine) ->
+    case Disk of
+        Own -> {[], replace_disk(Machine)};
+        _Former -> {[], Machine}
+    end;
 handle_message(From, {joint, Value}, _View, Machine) ->
     accept(From, joint, Value, {none, with_duties}, Machine);
 handle_message(From, {Step, Value}, _View, Machine) ->
@@ -247,7 +287,7 @@ may_answer(_Term, Id, #{value := Own}) ->
 accept(From, Step, #{number := {Term, _}} = Value, {TakeOver, Reply}, Machine) ->
     case may_answer(Term, barrel_p2p_voter_value:id(Value), stored(Machine)) of
         true ->
-            Accepted = store_fence(TakeOver, learn(Value, Machine)),
+            Accepted = store_fence(Step, TakeOver, learn(Value, Machine)),
             {[{answer, From, {Term, Step}, TakeOver, Reply}], Accepted};
         false ->
             refuse(From, Machine)
@@ -256,10 +296,10 @@ accept(From, Step, #{number := {Term, _}} = Value, {TakeOver, Reply}, Machine) -
 refuse(From, #machine{stored = #{term := Term, value := Value}} = Machine) ->
     {[{send, [From], {refusal, Term, Value}}], Machine}.
 
-store_fence(none, Machine) ->
-    Machine;
-store_fence(#{fence := Fence}, #machine{stored = #{fence := Known} = Stored} = Machine) ->
-    Machine#machine{stored = Stored#{fence := max(Fence, Known)}}.
+store_fence(carry, #{fence := Fence}, #machine{stored = #{fence := Known} = Stored} = Machine) ->
+    Machine#machine{stored = Stored#{fence := max(Fence, Known)}};
+store_fence(_Step, _Duties, Machine) ->
+    Machine.
 
 %% Any value that was proposed is safe to count by, so a node may take a newer one without a request.
 learn(none, Machine) ->
@@ -342,7 +382,7 @@ list_unanswered(#change{answers = Answers} = Change, View) ->
     Counted = count_by(Change),
     [
         Name
-     || {_Disk, Name} = Member <- barrel_p2p_voter_policy:present(View),
+     || {_Disk, Name} = Member <- barrel_p2p_voter_member:present(View),
         not is_map_key(Member, Answers),
         barrel_p2p_voter_value:has_voter(Member, Counted)
     ].
@@ -367,18 +407,19 @@ is_complete(#change{step = gather}, _View) ->
     true;
 %% The new set would inherit the silence of a voter, so the answers of the others are worth a wait.
 is_complete(#change{step = joint} = Change, View) ->
-    has_consent(Change) andalso (find_silence(Change) =:= 0 orelse list_unanswered(Change, View) =:= []);
-is_complete(Change, _View) ->
-    has_consent(Change).
+    has_consent(Change, View) andalso
+        (find_silence(Change) =:= 0 orelse list_unanswered(Change, View) =:= []);
+is_complete(Change, View) ->
+    has_consent(Change, View).
 
-has_consent(#change{answers = Answers} = Change) ->
-    is_enough(maps:keys(Answers), Change).
+has_consent(#change{answers = Answers} = Change, View) ->
+    is_enough(maps:keys(Answers), Change, View).
 
 %% The view may still show voters that are cut off, so the answers must allow the change too.
-is_enough(Voters, #change{step = prepare, target = Target, value = Value} = Change) ->
-    barrel_p2p_voter_policy:may_begin(Voters, Target, Value) andalso
+is_enough(Voters, #change{step = prepare, target = Target, value = Value} = Change, View) ->
+    barrel_p2p_voter_policy:may_begin(Voters, Target, Value, View) andalso
         barrel_p2p_voter_value:has_consent(Voters, count_by(Change));
-is_enough(Voters, Change) ->
+is_enough(Voters, Change, _View) ->
     barrel_p2p_voter_value:has_consent(Voters, count_by(Change)).
 
 finish_step(#change{step = prepare, value = Value} = Change, View, Machine) ->
@@ -396,26 +437,15 @@ finish_step(#change{step = gather, duties = Duties, answers = Answers} = Change,
     begin_step(Change#change{step = carry, duties = Duties#{marks := Marks}}, View, Machine);
 finish_step(#change{step = carry, term = Term, value = Joint} = Change, View, Machine) ->
     Value = barrel_p2p_voter_value:settle(Term, Joint),
-    {Effects, Settling} = begin_step(Change#change{step = settle, value = Value}, View, Machine),
-    {Effects ++ notify_removed(Joint, Value, View, Settling), Settling};
-finish_step(#change{step = settle}, _View, Machine) ->
-    {[], Machine#machine{proposer = idle}}.
+    begin_step(Change#change{step = settle, value = Value}, View, Machine);
+%% The voters that depart wait for this. The announcement of the value takes longer.
+finish_step(#change{step = settle, value = Value}, #{members := Members}, Machine) ->
+    Departing = [Name || {Name, #{departure := Departure}} <- maps:to_list(Members), Departure =/= none],
+    {[{send, Departing, {settle, Value}}], Machine#machine{proposer = idle}}.
 
 propose(Step, Set, #change{term = Term, value = Value} = Change, #{time := Time} = View, Machine) ->
     Proposed = barrel_p2p_voter_value:propose(Set, Term, Time, Value),
     begin_step(Change#change{step = Step, value = Proposed}, View, Machine).
-
-%% A voter that stops waits for this.
-notify_removed(Joint, Settled, View, #machine{proposer = #change{}}) ->
-    Removed = [
-        Name
-     || {_Disk, Name} = Member <- barrel_p2p_voter_policy:present(View),
-        barrel_p2p_voter_value:has_voter(Member, Joint),
-        not barrel_p2p_voter_value:has_voter(Member, Settled)
-    ],
-    [{send, Removed, {settle, Settled}}];
-notify_removed(_Joint, _Settled, _View, _Resting) ->
-    [].
 
 merge_duties(Change) ->
     All = maps:values(list_old_answers(Change)),
@@ -448,24 +478,29 @@ repeat_step(_View, #machine{proposer = idle} = Machine) ->
 repeat_step(_View, #machine{proposer = resting} = Machine) ->
     {[], Machine#machine{proposer = idle}};
 repeat_step(View, #machine{proposer = Change} = Machine) ->
-    case Change#change.step =:= joint andalso has_consent(Change) of
+    case Change#change.step =:= joint andalso has_consent(Change, View) of
         true -> finish_step(Change, View, Machine);
         false -> {request(Change, View), Machine}
     end.
 
 %% A change that cannot go on ends. The next coordinator finds its value, and finishes that.
 check_change(View, #machine{proposer = #change{answers = Answers} = Change} = Machine) ->
-    Voters = maps:keys(Answers) ++ barrel_p2p_voter_policy:present(View),
-    case is_enough(Voters, Change) andalso reaches_sources(Change, View) of
+    Voters = maps:keys(Answers) ++ barrel_p2p_voter_member:present(View),
+    case is_enough(Voters, Change, View) andalso is_useful(Change, View) of
         true -> {[], Machine};
         false -> {[], Machine#machine{proposer = idle}}
     end;
 check_change(_View, Machine) ->
     {[], Machine}.
 
-reaches_sources(#change{step = gather, duties = #{marks := Marks}}, #{members := Members}) ->
+%% Nodes that are stopped together do not announce that at the same moment.
+is_useful(#change{step = Step, value = Value, target = Target}, View) when
+    Step =:= prepare; Step =:= confirm
+->
+    not (barrel_p2p_voter_value:is_settled(Value) andalso barrel_p2p_voter_policy:is_outdated(Target, View));
+is_useful(#change{step = gather, duties = #{marks := Marks}}, #{members := Members}) ->
     lists:all(fun({Name, _Mark}) -> is_map_key(Name, Members) end, Marks);
-reaches_sources(_Change, _View) ->
+is_useful(_Change, _View) ->
     true.
 
 %% The pause keeps two proposers with different views from raising the term in turn.
@@ -480,18 +515,24 @@ yield_to_term(Term, #machine{stored = #{term := Promised} = Stored} = Machine) -
 %%% Forces
 %%%===================================================================
 
+force_by_itself(_Cause, _View, #machine{stored = #{value := none}} = Machine) ->
+    {[], Machine};
 force_by_itself(Cause, View, Machine) ->
-    case value(Machine) of
-        none ->
-            {[], Machine};
-        _ ->
-            {Effects, Forced} = force_without_quorum(Cause, own_set(View, Machine), View, Machine),
-            {More, Begun} = begin_change(complete_view(View, Forced), Forced),
-            {Effects ++ More, Begun}
-    end.
+    {Effects, Forced} = force_without_quorum(Cause, own_set(View, Machine), View, Machine),
+    {More, Begun} = begin_change(complete_view(View, Forced), Forced),
+    {maybe_keep_silent(value(Machine), View) ++ Effects ++ More, Begun}.
+
+%% Each of two voters knows all leases.
+maybe_keep_silent(#{old := [_, _] = Set, new := Set} = Value, View) ->
+    case barrel_p2p_voter_value:has_voter(barrel_p2p_voter_member:own_voter(View), Value) of
+        true -> [];
+        false -> [keep_silent]
+    end;
+maybe_keep_silent(_Value, _View) ->
+    [keep_silent].
 
 own_set(#{name := Name} = View, #machine{stored = #{disk := Disk}}) ->
-    case barrel_p2p_voter_policy:own(View) of
+    case barrel_p2p_voter_member:own(View) of
         #{may_vote := true} -> [{Disk, Name}];
         #{may_vote := false} -> []
     end.
@@ -499,7 +540,7 @@ own_set(#{name := Name} = View, #machine{stored = #{disk := Disk}}) ->
 forget(_Name, _View, #machine{stored = #{value := none}} = Machine) ->
     {[], Machine};
 forget(Name, View, #machine{stored = #{value := Value}} = Machine) ->
-    Missing = barrel_p2p_voter_policy:missing(Value, View),
+    Missing = barrel_p2p_voter_member:missing(Value, View),
     Forgotten = [Voter || {_Disk, Other} = Voter <- Missing, Other =:= Name],
     Remaining = barrel_p2p_voter_value:voters(Value) -- Forgotten,
     case {Forgotten, identify(Remaining, View)} of
@@ -524,7 +565,7 @@ force_without_quorum(_Cause, Set, _View, #machine{stored = #{value := Value}} = 
     {[], Machine};
 force_without_quorum(Cause, Set, #{time := Time} = Partial, #machine{stored = #{value := Value}} = Machine) ->
     View = complete_view(Partial, Machine),
-    case has_quorum(Value, View) of
+    case barrel_p2p_voter_member:has_quorum(Value, View) of
         true ->
             {[], Machine};
         false ->
@@ -535,37 +576,49 @@ force_without_quorum(Cause, Set, #{time := Time} = Partial, #machine{stored = #{
 
 list_given_up(Value, Set, #{members := Members} = View) ->
     Restored = [Original || #{original := Original} <- maps:values(Members)],
-    Missing = barrel_p2p_voter_policy:missing(Value, View) -- Set,
+    Missing = barrel_p2p_voter_member:missing(Value, View) -- Set,
     [Name || {Disk, Name} <- Missing, not lists:member(Disk, Restored)].
-
-has_quorum(none, _View) ->
-    false;
-has_quorum(Value, View) ->
-    barrel_p2p_voter_value:has_majority(barrel_p2p_voter_policy:present(View), Value).
 
 %%%===================================================================
 %%% What the other members announce
 %%%===================================================================
 
 observe(View, Before) ->
-    Separated = separate_from_copy(View, Before),
+    {Notices, Separated} = separate_from_copies(View, Before),
     {Effects, Adopted} = adopt_best(View, Separated),
-    Machine = drop_unneeded(View, Adopted),
-    {Effects, Machine#machine{had_quorum = has_quorum(value(Machine), View)}}.
+    {Notices ++ Effects, remember(View, drop_unneeded(View, Adopted))}.
 
-%% Two nodes that run on copies of one disk must count as two. The older one takes another id, because
-%% the younger one cannot tell a copy from its own last run under another name.
-separate_from_copy(#{name := Name, members := Members} = View, Machine) ->
-    #{disk := Disk, incarnation := Own} = barrel_p2p_voter_policy:own(View),
-    Younger = [
-        Other
-     || {Other, #{disk := Same, incarnation := Theirs}} <- maps:to_list(Members),
+remember(View, #machine{stored = #{value := Value, awaited := Awaited} = Stored} = Machine) ->
+    HasQuorum = barrel_p2p_voter_member:has_quorum(Value, View),
+    Machine#machine{
+        stored = Stored#{awaited := barrel_p2p_voter_memory:update_awaited(Value, View, Awaited)},
+        seen = barrel_p2p_voter_memory:update_seen(Value, View, Machine#machine.seen),
+        has_drained = has_drained(barrel_p2p_voter_member:own(View), HasQuorum, View, Machine),
+        had_quorum = HasQuorum
+    }.
+
+has_drained(#{departure := drain}, _HasQuorum, _View, _Machine) ->
+    true;
+has_drained(#{departure := none, has_drained := true}, true, View, #machine{stored = #{value := Value}}) ->
+    Own = barrel_p2p_voter_member:own_voter(View),
+    not (barrel_p2p_voter_value:is_settled(Value) andalso barrel_p2p_voter_value:has_voter(Own, Value));
+has_drained(#{has_drained := HasDrained}, _HasQuorum, _View, _Machine) ->
+    HasDrained.
+
+%% Two nodes that run on copies of one disk must count as two. The younger one cannot tell the older one
+%% from its own last run under another name, so the older one has to say that it runs.
+separate_from_copies(#{name := Name, members := Members} = View, Machine) ->
+    #{disk := Disk, incarnation := Own} = barrel_p2p_voter_member:own(View),
+    {Younger, Releases} = lists:unzip([
+        {Other, Release}
+     || {Other, #{disk := Same, incarnation := Theirs, release := Release}} <- maps:to_list(Members),
         Same =:= Disk,
         {Theirs, Other} > {Own, Name}
-    ],
-    case Younger of
-        [] -> Machine;
-        _ -> replace_disk(Machine)
+    ]),
+    case {Younger, lists:member(previous, Releases)} of
+        {[], _} -> {[], Machine};
+        {_, false} -> {[{send, Younger, {original, Disk}}, set_timer], Machine};
+        {_, true} -> {[], replace_disk(Machine)}
     end.
 
 replace_disk(#machine{stored = #{disk := Former} = Stored, nonce = Nonce} = Machine) ->
@@ -582,7 +635,7 @@ adopt_best(#{name := Name, members := Members} = View, Machine) ->
     Own =
         case value(Machine) of
             none -> [];
-            Stored -> [{Stored, Name, barrel_p2p_voter_policy:own(View)}]
+            Stored -> [{Stored, Name, barrel_p2p_voter_member:own(View)}]
         end,
     case choose_best(Own ++ Others) of
         {Value, Winner, _Member} when Winner =/= Name -> adopt_from(Winner, Value, Machine);
@@ -605,7 +658,7 @@ choose_best([First | Others] = Holders) ->
     lists:foldl(Choose, First, Others).
 
 rank({Value, _Name, Member}) ->
-    case barrel_p2p_voter_policy:is_working(Member) of
+    case barrel_p2p_voter_member:is_working(Member) of
         true -> barrel_p2p_voter_value:rank(Value, working);
         false -> barrel_p2p_voter_value:rank(Value, starting)
     end.
@@ -624,7 +677,7 @@ adopt_from(_Winner, Value, Machine) ->
 %% The list of an earlier release would grow stale in a cluster that agrees on no value.
 drop_unneeded(View, #machine{stored = #{value := #{} = Value} = Stored} = Machine) ->
     IsAgreed = barrel_p2p_voter_value:is_agreed(Value),
-    case IsAgreed orelse needs_presumed(View) orelse not has_quorum(Value, View) of
+    case IsAgreed orelse needs_presumed(View) orelse not barrel_p2p_voter_member:has_quorum(Value, View) of
         true -> Machine;
         false -> Machine#machine{stored = Stored#{value := none}}
     end;
@@ -632,7 +685,7 @@ drop_unneeded(_View, Machine) ->
     Machine.
 
 needs_presumed(View) ->
-    barrel_p2p_voter_policy:is_needed(View) orelse not barrel_p2p_voter_policy:has_working_voter(View).
+    barrel_p2p_voter_member:is_needed(View) orelse not barrel_p2p_voter_member:has_working_voter(View).
 
 %%%===================================================================
 %%% Publishing
@@ -661,7 +714,7 @@ publish_if_unknown(_View, #machine{stored = #{value := none}} = Machine) ->
     {[], Machine};
 publish_if_unknown(View, #machine{stored = #{disk := Own, value := Value}} = Machine) ->
     #{number := {{_Round, Proposer, _Nonce}, _Version}} = Value,
-    IsProposerPresent = Proposer =/= Own andalso lists:keymember(Proposer, 1, barrel_p2p_voter_policy:present(View)),
+    IsProposerPresent = Proposer =/= Own andalso lists:keymember(Proposer, 1, barrel_p2p_voter_member:present(View)),
     case IsProposerPresent orelse is_changing(Machine) of
         true -> {[], Machine};
         false -> {[], Machine#machine{published = Value}}
@@ -669,7 +722,7 @@ publish_if_unknown(View, #machine{stored = #{disk := Own, value := Value}} = Mac
 
 %% Whether the coordinator, or a node with a lower name, publishes this value.
 is_known(Value, Coordinator, #{name := Name, members := Members} = View) ->
-    #{published := Own} = barrel_p2p_voter_policy:own(View),
+    #{published := Own} = barrel_p2p_voter_member:own(View),
     Publishers = [Other || {Other, #{published := Same}} <- maps:to_list(Members), Same =:= Value],
     Precedes = fun(Other) -> Other =:= Coordinator orelse Other < Name orelse Own =:= none end,
     lists:any(Precedes, Publishers).

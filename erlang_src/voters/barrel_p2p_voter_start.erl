@@ -3,10 +3,11 @@
 %%%
 %%% @doc Takes a node through the wait of `{min_members, majority}'. Pure; times are monotonic milliseconds.
 %%%
-%%% If voters work, a few of them are the <em>sponsors</em> of a starting node. It fetches their data,
-%%% and becomes a voter if they can admit it. Otherwise this is a cold start: the oldest voter begins
-%%% first, with the data of a quorum of the newest value. If no node has a value, the contacts decide
-%%% whether this is a new cluster.
+%%% If voters work, a few of them are the <em>sponsors</em> of a starting node, even if they depart. It
+%%% fetches their data, and becomes a voter if they can admit it. Otherwise this is a cold start: the
+%%% oldest voter begins first, with the data of a quorum of the newest value, and of the nodes that
+%%% {@link barrel_p2p_voter_memory} awaits. If no node has a value, the contacts decide whether this is a
+%%% new cluster.
 %%%
 %%% <pre>
 %%%             the rule holds            has the data of          no admission
@@ -28,7 +29,7 @@
 -type wait() :: barrel_p2p_lifecycle_machine:majority_wait().
 -type facts() :: #{
     value := barrel_p2p_voter_value:value() | none,
-    view := barrel_p2p_voter_policy:view(),
+    view := barrel_p2p_voter_member:view(),
     %% why the contacts allow no new cluster
     contacts := enough | wait(),
     %% see barrel_p2p_majority_trial
@@ -56,8 +57,8 @@
 
 -opaque start() :: #start{}.
 
-%% A save has two copies, so a cold start that lacks two disks may lack it. Machines that have lost
-%% their power together return within this time.
+%% A save has two copies, so a cold start that lacks two disks may lack it. The last writes of a node
+%% that departs may have only one. Machines that have gone down together return within this time.
 -define(STRAGGLERS_MS, 60000).
 %% So that a start in a large cluster stays cheap.
 -define(MAX_SPONSORS, 5).
@@ -130,10 +131,19 @@ note_quorum(Now, Facts, #start{quorum_since = Since} = Start) ->
 %%%===================================================================
 
 decide(Now, #{view := View} = Facts, Start) ->
-    Working = select_voters([working], View),
+    Working = select_sponsors(View),
     case map_size(Working) of
         0 -> decide_first(Now, Facts, Start);
         _ -> {fetch, choose_sponsors(Working, Start#start.step)}
+    end.
+
+%% A node that stops may end during the fetch.
+select_sponsors(#{members := Members} = View) ->
+    Working = select_voters([working], View),
+    Stays = fun(Name, _Incarnation) -> map_get(departure, map_get(Name, Members)) =/= stop end,
+    case maps:filter(Stays, Working) of
+        Staying when map_size(Staying) > 0 -> Staying;
+        _None -> Working
     end.
 
 %% Further nodes begin to work during a fetch, and must not restart it.
@@ -154,7 +164,7 @@ decide_first(Now, #{view := View} = Facts, Start) ->
     end.
 
 list_waits(Now, #{view := View} = Facts, Start) ->
-    case {barrel_p2p_voter_policy:own(View), Facts} of
+    case {barrel_p2p_voter_member:own(View), Facts} of
         {#{may_vote := false}, _} -> [{voters, []}];
         {_, #{value := none}} -> list_founding_waits(Facts);
         {_, #{}} -> list_restart_waits(Now, Facts, Start)
@@ -170,19 +180,47 @@ list_founding_waits(#{view := #{members := Members} = View} = Facts) ->
         wait_for(fetching, Undecided)
     ]).
 
+list_restart_waits(_Now, Facts, #start{quorum_since = undefined}) ->
+    wait_for(voters, to_names(list_missing(Facts)));
 list_restart_waits(Now, #{view := #{name := Name} = View} = Facts, #start{quorum_since = Since}) ->
-    Missing = [Absent || {_Disk, Absent} <- list_missing(Facts)],
-    case Since =:= undefined orelse (length(Missing) > 1 andalso Now - Since < ?STRAGGLERS_MS) of
-        true ->
-            wait_for(voters, Missing);
-        false ->
-            Ahead = lists:delete(Name, [find_first(Facts)]),
-            list_restart_contact_waits(Facts) ++ wait_for(fetching, list_undecided(View) ++ Ahead)
+    Ahead = lists:delete(Name, [find_first(Facts)]),
+    lists:append([
+        list_successor_waits(View),
+        list_straggler_waits(Now - Since, Facts),
+        list_restart_contact_waits(Facts),
+        wait_for(fetching, list_undecided(View) ++ Ahead)
+    ]).
+
+list_successor_waits(#{awaited := #{successors := Successors}} = View) ->
+    case barrel_p2p_voter_value:select(list_disks(View), Successors) of
+        [] -> wait_for(voters, to_names(Successors));
+        [_ | _] -> []
     end.
+
+list_straggler_waits(Ms, _Facts) when Ms >= ?STRAGGLERS_MS ->
+    [];
+list_straggler_waits(_Ms, #{view := #{awaited := #{uncopied := Uncopied}} = View} = Facts) ->
+    Departed = Uncopied -- barrel_p2p_voter_value:select(list_disks(View), Uncopied),
+    case {list_missing(Facts), Departed} of
+        {Missing, []} when length(Missing) =< 1 -> wait_for(fetching, list_awaiting(Facts));
+        {Missing, _} -> wait_for(voters, to_names(Missing ++ Departed))
+    end.
+
+%% The oldest voter may have been killed before the departures.
+list_awaiting(#{value := Value, view := #{name := Own, members := Members}}) ->
+    [
+        Name
+     || {Name, #{disk := Disk, awaits_copies := true}} <- maps:to_list(Members),
+        Name =/= Own,
+        barrel_p2p_voter_value:has_voter({Disk, Name}, Value)
+    ].
+
+to_names(Voters) ->
+    [Name || {_Disk, Name} <- Voters].
 
 %% These may yet show a newer value, or have data that they have not offered.
 list_undecided(#{unannounced := Unannounced} = View) ->
-    Unannounced ++ maps:keys(select_voters([joining, fetched, leaving, left], View)).
+    Unannounced ++ maps:keys(select_voters([joining, fetched], View)).
 
 %% A contact that has yet to answer, or that refuses this node, may belong to a working cluster.
 list_contact_waits(#{contacts := {unresolved, _}, is_dialling := true}) -> [{fetching, []}];

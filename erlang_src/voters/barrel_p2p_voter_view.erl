@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Reads what {@link barrel_p2p_voter_policy} decides by. The functions run in the caller.
+%%% @doc Reads what the voters decide by. The functions run in the caller.
 -module(barrel_p2p_voter_view).
 
 %% API
@@ -12,51 +12,60 @@
 -type own() :: #{
     %% the phase while the node waits for a majority
     start := joining | waiting | fetched,
-    %% a stop has handed the work over
-    has_left := boolean(),
-    %% something on this node has asked for a majority
-    is_required := boolean(),
+    departure := barrel_p2p_voter_member:departure(),
+    is_uncopied := boolean(),
     has_value := boolean()
 }.
 
 %% @doc Returns the view of this node, which {@link barrel_p2p_voter_machine:complete_view/2} completes.
--spec read(Announcements :: #{node() => map()}, own()) -> barrel_p2p_voter_policy:view().
+-spec read(Announcements :: #{node() => map()}, own()) -> barrel_p2p_voter_member:view().
 read(Announcements, Own) ->
     Name = atom_to_binary(node()),
     Rows = barrel_p2p_directory:rows(),
     Up = [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- Rows],
     {Announced, Unannounced} = lists:partition(fun({Node, _}) -> is_map_key(Node, Announcements) end, Up),
     Others = maps:from_list([to_member(Member, Announcements) || Member <- Announced]),
+    Ended = barrel_p2p_deaths:list(),
     #{
         name => Name,
         time => barrel_p2p_clock:now(millisecond),
         members => Others#{Name => read_own(Own)},
         unannounced => [atom_to_binary(Node) || {Node, _} <- Unannounced],
-        listed => list_names(Own, Rows)
+        listed => list_names(Own, Rows),
+        ended => [{atom_to_binary(Node), Incarnation} || {Node, Incarnation} <- Ended],
+        silent => list_silent(Rows, Ended)
     }.
+
+list_silent(Rows, Ended) ->
+    Unreachable = [{Node, Incarnation} || {Node, #{status := unreachable, incarnation := Incarnation}} <- Rows],
+    [atom_to_binary(Node) || {Node, _} <- Unreachable -- Ended, barrel_p2p_remembered:is_voter(Node)].
 
 to_member({Node, Incarnation}, Announcements) ->
     Announcement = map_get(Node, Announcements),
     Member = Announcement#{may_vote => barrel_p2p_remembered:is_voter(Node), incarnation => Incarnation},
     {atom_to_binary(Node), Member}.
 
-read_own(#{is_required := IsRequired} = Own) ->
+read_own(#{departure := Departure, is_uncopied := IsUncopied} = Own) ->
     Phase = to_phase(barrel_p2p_lifecycle:start_status(), Own),
     #{
         disk => <<>>,
         original => none,
         phase => Phase,
+        departure => Departure,
+        is_uncopied => IsUncopied,
+        has_drained => false,
+        awaits_copies => false,
         may_vote => barrel_p2p_remembered:is_voter(node()),
         is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
         incarnation => barrel_p2p_endpoint:incarnation(),
-        needs_value => IsRequired orelse stores_for_a_cold_start(),
+        release => this,
+        needs_value => barrel_p2p_coordination:uses_majority() orelse stores_for_a_cold_start(),
         has_unused_data => Phase =:= waiting andalso barrel_p2p_unused_data:facts() =/= [],
         stuck_at => none,
         published => none
     }.
 
 to_phase({waiting, _Round, _Dials}, #{start := Phase}) -> Phase;
-to_phase(leaving, #{has_left := true}) -> left;
 to_phase(Status, _Own) -> Status.
 
 stores_for_a_cold_start() ->

@@ -11,7 +11,9 @@
 %% Reading
 -export([describe/0, count/0, standing/0, unreachable/0, absent/0, has_majority_without/1, check_stop/0]).
 %% Changing
--export([require/0, retire/0, forget/1]).
+-export([require/0, forget/1]).
+%% A departure
+-export([retire/0, retirement/0, report_copy/1]).
 %% Internal
 -export([fate_of/2, handle_broadcast/1]).
 
@@ -159,10 +161,29 @@ require() ->
 %% other voters then need it neither for a quorum nor for a cold start.
 -spec retire() -> ok.
 retire() ->
-    case barrel_p2p_quorum:read_voters() of
-        none -> ok;
-        _Voters -> barrel_p2p_voter_server:retire(?RETIRE_MS)
+    Check = fun() ->
+        case retirement() of
+            {pending, _Progress} -> {again, ok};
+            _ -> {done, ok}
+        end
+    end,
+    barrel_p2p_backoff:poll(Check, barrel_p2p_time:deadline(?RETIRE_MS)).
+
+%% @doc Returns how far this departing node is with giving up its vote.
+-spec retirement() -> barrel_p2p_voter_policy:retirement().
+retirement() ->
+    Departure = barrel_p2p_lifecycle:departure(),
+    case {barrel_p2p_quorum:read_voters(), barrel_p2p_quorum:read_retirement()} of
+        {none, _} -> last;
+        {_Voters, {Departure, Retirement}} -> Retirement;
+        {_Voters, _Earlier} -> {pending, unannounced}
     end.
+
+%% @doc Announces whether a node that stays has all writes of this departing one. Until then, a cold
+%% start waits for its disk. A stop after a drain begins with `open' again.
+-spec report_copy(confirmed | open) -> ok.
+report_copy(Copy) ->
+    barrel_p2p_voter_server:report_copy(Copy).
 
 %% @doc Like {@link barrel_p2p_join:forget/1}, and also for a voter that is not in the directory. If the
 %% reachable voters are no majority, they give that voter up without its consent.

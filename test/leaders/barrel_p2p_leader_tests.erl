@@ -374,7 +374,7 @@ a_majority_counts_lost_members_until_the_directory_is_known() ->
     put_member(c@h, 1, up),
     ?assertEqual({3, [d@h, e@h]}, Read()),
     %% a member that announces itself shows that this node has the directory of its cluster
-    Announcement = barrel_p2p_voter_wire:encode_member(voter_samples:member(c, working)),
+    Announcement = barrel_p2p_voter_wire:encode_own(voter_samples:view([{c, working}])),
     report([test_groups:entry_up(barrel_p2p_entries:space(voters, <<>>), c@h, 0, term_to_binary(Announcement))]),
     await(fun() -> Read() =:= {2, []} end).
 

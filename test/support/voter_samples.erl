@@ -4,7 +4,7 @@
 %%% @doc Values and views for the tests of the voters. An atom stands for a node and its disk.
 -module(voter_samples).
 
--export([name/1, voters/1, term/1, settled/1, joint/2, member/2, view/1]).
+-export([name/1, voters/1, term/1, settled/1, joint/2, member/2, view/1, lose/3]).
 
 name(Node) ->
     <<(atom_to_binary(Node))/binary, "@h">>.
@@ -28,9 +28,14 @@ member(Node, Phase) ->
         disk => Disk,
         original => none,
         phase => Phase,
+        departure => none,
+        is_uncopied => false,
+        has_drained => false,
+        awaits_copies => false,
         may_vote => true,
         is_current => true,
         incarnation => 1,
+        release => this,
         needs_value => false,
         has_unused_data => false,
         stuck_at => none,
@@ -40,7 +45,23 @@ member(Node, Phase) ->
 %% @doc Returns the view of the first node. Each has a phase, or the keys that differ from a working member.
 view([{Own, _} | _] = Nodes) ->
     Members = maps:from_list([{name(Node), to_member(Node, State)} || {Node, State} <- Nodes]),
-    #{name => name(Own), time => 2000, members => Members, unannounced => [], listed => maps:keys(Members)}.
+    View = #{name => name(Own), time => 2000, members => Members, listed => maps:keys(Members)},
+    View#{
+        unannounced => [],
+        ended => [],
+        silent => [],
+        seen => barrel_p2p_voter_memory:update_seen(settled([Own]), View, #{}),
+        awaited => barrel_p2p_voter_memory:no_awaited()
+    }.
+
+%% @doc Removes these members from a view, with or without evidence for their end.
+lose(Nodes, How, #{members := Members, ended := Ended, silent := Silent} = View) ->
+    Names = lists:map(fun name/1, Nodes),
+    Smaller = View#{members := maps:without(Names, Members)},
+    case How of
+        ended -> Smaller#{ended := [{Name, 1} || Name <- Names] ++ Ended};
+        silent -> Smaller#{silent := Names ++ Silent}
+    end.
 
 to_member(Node, Phase) when is_atom(Phase) -> member(Node, Phase);
 to_member(Node, Changes) -> maps:merge(member(Node, working), Changes).

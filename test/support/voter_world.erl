@@ -6,22 +6,24 @@
 %%%
 %%% Beside the changes, the hosts take leases, and write and read records, each with a quorum. A record
 %%% moves only with the duties of a change. The world raises an error when, within one lineage,
-%%% two values have one number, two leases overlap, or a read or a cold start misses a record.
+%%% two values have one number, two leases overlap, or a read or a cold start misses a record. The leases
+%%% of two lineages may overlap only after an operator's force, a lost or copied disk, or a cold start
+%%% of voters that a retired node has given up.
 %%%
 %%% The <em>data</em> of a host is a set of writes without a quorum. It moves by a fetch, with the duties, and
 %%% among connected hosts that work. Delays come from the caller's `rand' state.
 -module(voter_world).
 
--export([new/1, new/2, act/2, run/2]).
+-export([new/1, new/2, act/2, act_on/3, run/2, play/3, pick/1, shuffle/1]).
 -export([hosts/1, is_running/2, phase/2, value/2, voters/2, has_quorum/2, wait/2, count/2, lineages/1]).
 -export([voter/2, working/1, is_connected/3, data/2, stored_value/2, take_begun/1]).
+-export([departure/2, retirement/2]).
 
 -record(vm, {
     run,
     machine,
     %% `loading' until the node has read its maps
     start = loading,
-    was_forced = false,
     lifecycle,
     data,
     memory,
@@ -30,12 +32,32 @@
     announced,
     %% by name
     members = #{},
-    listed = [],
+    %% the last run of each member that has not left, and the runs for whose end there is evidence
+    listed = #{},
+    ended = [],
+    %% the departure for which the last copy is confirmed
+    copied = none,
+    %% a stop that has done its work: the last state of its retirement
+    stopping = none,
+    %% with `fatal', the VM ends in its next write of the voters
+    next_write = normal,
     %% by number: the open requests for a quorum
     requests = #{}
 }).
 
--record(host, {name, side = 1, stored, records = [], saved = [], can_save = true, backup, vm}).
+-record(host, {
+    name,
+    side = 1,
+    stored,
+    records = [],
+    saved = [],
+    can_save = true,
+    write_ms = 0,
+    backup,
+    vm,
+    %% its former runs: {Name, Run, left | killed | powered_off}
+    ends = []
+}).
 
 -record(request, {kind, quorum, lineage, sent, expected, votes = #{}}).
 
@@ -50,6 +72,7 @@
     %% by lineage
     leases = #{},
     confirmed = #{},
+    rivals = forbidden,
     %% by id
     values = #{},
     counts = #{},
@@ -61,6 +84,7 @@
 -define(VERDICT_MS, 8000).
 %% Only the end of a wait for stragglers needs the poll, because each change of a view causes a check.
 -define(POLL_MS, 10000).
+-define(PATIENCE_MS, 10000).
 -define(NO_DNS, #{pending => false, failed => [], incomplete => false}).
 
 %% @doc Returns stopped hosts with empty disks, which use quorums. The hosts 1 to 3 are the contacts.
@@ -83,14 +107,19 @@ take_begun(#world{begun = Begun} = World) -> {Begun, World#world{begun = []}}.
 working(World) ->
     [Id || Id <- hosts(World), is_running(Id, World), read_lifecycle(can_work, Id, World)].
 
-%% @doc Returns the phase that a host announces. One that stops has no work to hand over.
+%% @doc Returns the phase that a host announces.
 phase(Id, World) ->
     case {read_lifecycle(start_status, Id, World), (vm(Id, World))#vm.start} of
         {{waiting, _Round, _Dials}, loading} -> joining;
         {{waiting, _Round, _Dials}, Start} -> barrel_p2p_voter_start:phase(Start);
-        {leaving, _Start} -> left;
         {Status, _Start} -> Status
     end.
+
+departure(Id, World) ->
+    read_lifecycle(departure, Id, World).
+
+retirement(Id, World) ->
+    barrel_p2p_voter_machine:check_retirement(view(Id, World), (vm(Id, World))#vm.machine).
 
 %% @doc Returns the value on the disk of a host, which need not run.
 stored_value(Id, World) ->
@@ -117,12 +146,25 @@ voters(Id, World) ->
 
 has_quorum(Id, World) ->
     Value = value(Id, World),
-    Present = barrel_p2p_voter_policy:present(complete_view(Id, World)),
+    Present = barrel_p2p_voter_member:present(complete_view(Id, World)),
     Value =/= none andalso barrel_p2p_voter_value:has_majority(Present, Value).
 
 %%%===================================================================
 %%% Actions
 %%%===================================================================
+
+%% @doc Performs steps such as `{kill, [1, 2]}', and lets this time pass after each.
+play(Steps, Ms, World) ->
+    lists:foldl(fun(Step, Acc) -> run(Ms, play_step(Step, Acc)) end, World, Steps).
+
+play_step({wait, Ms}, World) -> run(Ms, World);
+play_step({cut, _Ids} = Cut, World) -> act(Cut, World);
+play_step(heal, World) -> act(heal, World);
+play_step({Action, Ids}, World) -> act_on(Action, Ids, World).
+
+%% @doc Performs an action on several hosts at the same moment.
+act_on(Action, Ids, World) ->
+    lists:foldl(fun(Id, Acc) -> act({Action, Id}, Acc) end, World, Ids).
 
 %% @doc Performs an action. One that does not apply does nothing.
 act({cut, Ids}, #world{hosts = Hosts} = World) ->
@@ -151,11 +193,23 @@ act(start, Id, #host{vm = undefined, stored = Before} = Host, #world{now = Now, 
     Resolving = schedule_own(delay(), Id, {lifecycle, {dns, ?NO_DNS}}, Started),
     Dialling = lists:foldl(fun(Other, Acc) -> schedule(delay(), {sync, Id, Other}, Acc) end, Resolving, hosts(World)),
     apply_event(Id, check, schedule_own(500, Id, loaded, Dialling));
-act(kill, Id, #host{vm = #vm{}} = Host, World) ->
-    spread(Id, set_host(Id, Host#host{vm = undefined}, World));
+act(kill, Id, #host{vm = #vm{}}, World) ->
+    end_vm(killed, Id, World);
+act(power_off, Id, #host{vm = #vm{}}, World) ->
+    end_vm(powered_off, Id, World);
+act({next_write, Kind}, Id, #host{vm = #vm{} = Vm}, World) ->
+    set_vm(Id, Vm#vm{next_write = Kind}, World);
 act(stop, Id, #host{vm = #vm{}}, World) ->
-    Leaving = update_lifecycle(Id, {leaving, 1}, share_data([], Id, World)),
-    apply_event(Id, check, schedule_own(5000, Id, exit, Leaving));
+    schedule_own(0, Id, finish_work, depart({stop, begun}, Id, World));
+%% A job outlasts the time that the platform allows.
+act({stop_and_kill, Ms}, Id, #host{vm = #vm{}}, World) ->
+    schedule_own(Ms, Id, kill, depart({stop, begun}, Id, World));
+act(drain, Id, #host{vm = #vm{}}, World) ->
+    schedule_own(0, Id, finish_work, depart({drain, request}, Id, World));
+act(undrain, Id, #host{vm = #vm{} = Vm}, World) ->
+    apply_event(Id, check, update_lifecycle(Id, {drain, none}, set_vm(Id, Vm#vm{copied = none}, World)));
+act({write_ms, Ms}, Id, Host, World) ->
+    set_host(Id, Host#host{write_ms = Ms}, World);
 act(crash_server, Id, #host{name = Name, stored = Stored, vm = #vm{} = Vm}, #world{number = Number} = World) ->
     Machine = barrel_p2p_voter_machine:new(Stored, <<Number:64>>),
     apply_event(Id, check, set_vm(Id, Vm#vm{machine = Machine, memory = to_memory(find_own(Name, Stored))}, World));
@@ -171,26 +225,34 @@ act({can_save, CanSave}, Id, #host{vm = undefined} = Host, World) ->
 act({can_save, CanSave}, Id, Host, World) ->
     apply_event(Id, check, add_data([], Id, set_host(Id, Host#host{can_save = CanSave}, World)));
 act(wipe, Id, #host{vm = undefined} = Host, World) ->
-    set_host(Id, Host#host{stored = undefined, records = [], saved = []}, World);
+    set_host(Id, Host#host{stored = undefined, records = [], saved = []}, World#world{rivals = possible});
 act(backup, Id, #host{stored = #{} = Stored, records = Records, saved = Saved} = Host, World) ->
     set_host(Id, Host#host{backup = {Stored, Records, Saved}}, World);
 act(restore, Id, #host{vm = undefined, backup = {Stored, Records, Saved}} = Host, World) ->
-    set_host(Id, Host#host{stored = {restored, Stored}, records = Records, saved = Saved}, World);
+    Restored = Host#host{stored = {restored, Stored}, records = Records, saved = Saved},
+    set_host(Id, Restored, World#world{rivals = possible});
 act({copy_of, Other}, Id, #host{vm = undefined} = Host, World) ->
     #host{stored = Stored, records = Records, saved = Saved} = host(Other, World),
-    set_host(Id, Host#host{stored = Stored, records = Records, saved = Saved}, World);
-act(force_start, Id, #host{vm = #vm{} = Vm}, World) ->
+    set_host(Id, Host#host{stored = Stored, records = Records, saved = Saved}, World#world{rivals = possible});
+act(force_start, Id, #host{vm = #vm{}}, World) ->
     case phase(Id, World) of
-        waiting -> advance_start(Id, force, set_vm(Id, Vm#vm{was_forced = true}, World));
+        waiting -> advance_start(Id, force, World#world{rivals = possible});
         _ -> World
     end;
 act(forget_missing, Id, #host{vm = #vm{}}, World) ->
     case phase(Id, World) of
-        working -> forget_missing(Id, World);
+        working -> forget_missing(Id, World#world{rivals = possible});
         _ -> World
     end;
 act(_Action, _Id, _Host, World) ->
     World.
+
+depart(Event, Id, World) ->
+    apply_event(Id, check, update_lifecycle(Id, Event, share_data([], Id, World))).
+
+end_vm(How, Id, World) ->
+    #host{name = Name, vm = #vm{run = Run}, ends = Ends} = Host = host(Id, World),
+    spread(Id, set_host(Id, Host#host{vm = undefined, ends = [{Name, Run, How} | Ends]}, World)).
 
 to_side(false) -> 1;
 to_side(true) -> 2.
@@ -198,9 +260,9 @@ to_side(true) -> 2.
 forget_missing(Id, World) ->
     View = complete_view(Id, World),
     Value = barrel_p2p_voter_machine:current(View, (vm(Id, World))#vm.machine),
-    Names = [Name || {_Disk, Name} <- barrel_p2p_voter_policy:missing(Value, View)],
+    Names = [Name || {_Disk, Name} <- barrel_p2p_voter_member:missing(Value, View)],
     Vm = vm(Id, World),
-    Unlisted = set_vm(Id, Vm#vm{listed = Vm#vm.listed -- Names}, World),
+    Unlisted = set_vm(Id, Vm#vm{listed = maps:without(Names, Vm#vm.listed)}, World),
     lists:foldl(fun(Name, Acc) -> apply_event(Id, {forget, Name}, Acc) end, Unlisted, Names).
 
 %% As `barrel_p2p_voter_disk' does.
@@ -275,8 +337,19 @@ handle({Id, Run, Event}, World) ->
 
 handle_own(tick, Id, Vm, World) ->
     advance_start(Id, check, apply_event(Id, tick, set_vm(Id, Vm#vm{has_timer = false}, World)));
-handle_own(exit, Id, _Vm, World) ->
-    act({kill, Id}, World);
+handle_own(kill, Id, _Vm, World) ->
+    end_vm(killed, Id, World);
+handle_own(finish_work, Id, Vm, World) ->
+    Departure = departure(Id, World),
+    Staying = [Other || Other <- working(World), is_connected(Id, Other, World), departure(Other, World) =:= none],
+    Finished = Vm#vm{copied = confirm_copy(Staying, Departure), stopping = to_stopping(Departure)},
+    apply_event(Id, check, share_data([], Id, set_vm(Id, Finished, World)));
+handle_own({exit, Retirement}, Id, #vm{stopping = Retirement}, World) ->
+    end_vm(left, Id, share_data([], Id, World));
+handle_own({exit, _Earlier}, _Id, _Vm, World) ->
+    World;
+handle_own({send, To, Message}, Id, _Vm, World) ->
+    perform({send, [To], Message}, Id, World);
 handle_own({lifecycle, Event}, Id, _Vm, World) ->
     update_lifecycle(Id, Event, World);
 handle_own(check, Id, _Vm, World) ->
@@ -290,6 +363,12 @@ handle_own(poll, Id, _Vm, World) ->
     end;
 handle_own({fetch, Plan}, Id, _Vm, World) ->
     fetch(Plan, Id, World).
+
+confirm_copy([], _Departure) -> none;
+confirm_copy([_ | _], Departure) -> Departure.
+
+to_stopping(stop) -> finished;
+to_stopping(_DrainOrNone) -> none.
 
 %%%===================================================================
 %%% Views
@@ -306,16 +385,12 @@ spread(Id, World) ->
     lists:foldl(Notify, World, hosts(World)).
 
 sync(Id, Other, World) ->
-    #vm{members = Before, listed = Listed} = Vm = vm(Id, World),
-    Others = maps:filter(fun(Name, _Member) -> to_id(Name) =/= Other end, Before),
+    #vm{members = Before} = Vm = vm(Id, World),
+    Unseen = Vm#vm{members = maps:filter(fun(Name, _Member) -> to_id(Name) =/= Other end, Before)},
     Updated =
-        case is_running(Other, World) andalso is_connected(Id, Other, World) of
-            true ->
-                Name = name(Other, World),
-                Members = Others#{Name => (vm(Other, World))#vm.announced},
-                Vm#vm{members = Members, listed = lists:usort([Name | Listed])};
-            false ->
-                Vm#vm{members = Others}
+        case is_connected(Id, Other, World) of
+            true -> note_run(host(Other, World), note_ends(host(Other, World), Unseen));
+            false -> Unseen
         end,
     case Updated of
         Vm ->
@@ -325,6 +400,18 @@ sync(Id, Other, World) ->
             advance_start(Id, check, apply_event(Id, check, Reported))
     end.
 
+note_run(#host{vm = undefined}, Vm) ->
+    Vm;
+note_run(#host{name = Name, vm = #vm{run = Run, announced = Member}}, #vm{members = Members, listed = Listed} = Vm) ->
+    Vm#vm{members = Members#{Name => Member}, listed = Listed#{Name => Run}}.
+
+note_ends(#host{ends = Ends}, #vm{listed = Listed, ended = Ended} = Vm) ->
+    Known = [End || {Name, Run, _How} = End <- Ends, maps:find(Name, Listed) =:= {ok, Run}],
+    Vm#vm{
+        listed = maps:without([Name || {Name, _Run, left} <- Known], Listed),
+        ended = lists:usort([{Name, Run} || {Name, Run, killed} <- Known] ++ Ended)
+    }.
+
 report_members([], _Id, World) ->
     World;
 report_members([_Name], Id, World) ->
@@ -332,35 +419,35 @@ report_members([_Name], Id, World) ->
 
 view(Id, #world{now = Now} = World) ->
     #host{name = Name, can_save = CanSave, vm = #vm{run = Run, members = Members} = Vm} = host(Id, World),
+    #vm{listed = Listed, ended = Ended} = Vm,
     Own = #{
         phase => phase(Id, World),
+        departure => departure(Id, World),
+        is_uncopied => not lists:member(departure(Id, World), [none, Vm#vm.copied]),
+        release => this,
         may_vote => true,
         is_current => CanSave,
         incarnation => Run,
         needs_value => true,
         has_unused_data => false
     },
+    Names = [Name | maps:keys(Listed)],
     #{
         name => Name,
         time => Now,
         members => Members#{Name => Own},
         unannounced => [],
-        listed => lists:usort([Name | Vm#vm.listed] ++ list_contacts(Id, World))
+        listed => lists:usort(Names ++ barrel_p2p_majority_contacts:select_silent(list_contacts(World), Names)),
+        ended => Ended,
+        silent => [Other || {Other, _Run} <- maps:to_list(maps:without(maps:keys(Members), Listed)) -- Ended]
     }.
 
-%% A node that was forced to begin does not count its silent contacts.
-list_contacts(Id, #world{contacts = Contacts} = World) ->
-    case vm(Id, World) of
-        #vm{was_forced = true} -> [];
-        #vm{was_forced = false} -> [name(Contact, World) || Contact <- Contacts]
-    end.
+list_contacts(#world{contacts = Contacts} = World) ->
+    [[name(Contact, World)] || Contact <- Contacts].
 
-check_contacts(Id, #world{contacts = Contacts} = World) ->
-    Reached = [Id | lists:map(fun to_id/1, maps:keys((vm(Id, World))#vm.members))],
-    case Contacts -- Reached of
-        Missing when 2 * length(Missing) < length(Contacts) -> enough;
-        Missing -> {contacts, [name(Contact, World) || Contact <- Missing]}
-    end.
+check_contacts(Id, World) ->
+    Reached = [name(Id, World) | maps:keys((vm(Id, World))#vm.members)],
+    barrel_p2p_majority_contacts:count(list_contacts(World), Reached, all).
 
 complete_view(Id, World) ->
     barrel_p2p_voter_machine:complete_view(view(Id, World), (vm(Id, World))#vm.machine).
@@ -370,13 +457,25 @@ complete_view(Id, World) ->
 %%%===================================================================
 
 apply_event(Id, Event, Before) ->
-    #host{vm = Vm} = Host = host(Id, Before),
-    {Effects, Machine} = barrel_p2p_voter_machine:handle_event(Event, view(Id, Before), Vm#vm.machine),
-    Saved = set_host(Id, Host#host{stored = barrel_p2p_voter_machine:stored(Machine), vm = Vm#vm{machine = Machine}}, Before),
-    Checked = check_value(barrel_p2p_voter_machine:value(Machine), Saved),
-    Performed = lists:foldl(fun(Effect, Acc) -> perform(Effect, Id, Acc) end, Checked, Effects),
-    View = complete_view(Id, Performed),
-    exit_if_removed(Id, View, announce(Id, barrel_p2p_voter_policy:own(View), Performed)).
+    #vm{machine = Earlier} = Vm = vm(Id, Before),
+    {Effects, Machine} = barrel_p2p_voter_machine:handle_event(Event, view(Id, Before), Earlier),
+    Checked = check_value(barrel_p2p_voter_machine:value(Machine), set_vm(Id, Vm#vm{machine = Machine}, Before)),
+    Perform = fun(Effect, Acc) -> perform(Effect, Id, Acc) end,
+    {Answers, Others} = lists:partition(fun(Effect) -> is_tuple(Effect) andalso element(1, Effect) =:= answer end, Effects),
+    Announced = announce(Id, lists:foldl(Perform, Checked, Others)),
+    case save(Id, Announced) of
+        {ok, Saved} -> await_retirement(Id, lists:foldl(Perform, Saved, Answers));
+        {error, Ending} -> Ending
+    end.
+
+%% After a fatal write, the VM handles only the events that are due at the same moment.
+save(Id, World) ->
+    #host{stored = Before, vm = Vm} = Host = host(Id, World),
+    case {barrel_p2p_voter_machine:stored(Vm#vm.machine), Vm#vm.next_write} of
+        {Before, _} -> {ok, World};
+        {Stored, normal} -> {ok, set_host(Id, Host#host{stored = Stored}, World)};
+        {_Lost, fatal} -> {error, schedule_own(0, Id, kill, World)}
+    end.
 
 check_value(none, World) ->
     World;
@@ -388,18 +487,26 @@ check_value(Value, #world{values = Values} = World) ->
         #{} -> add_count(change, World#world{values = Values#{Id => Value}})
     end.
 
-announce(Id, Member, World) ->
+announce(Id, World) ->
+    Entry = barrel_p2p_voter_wire:encode_own(complete_view(Id, World)),
+    {ok, Decoded} = barrel_p2p_voter_wire:decode_member(Entry),
+    Member = Decoded#{may_vote => true, incarnation => (vm(Id, World))#vm.run},
     case vm(Id, World) of
         #vm{announced = Member} -> World;
         Vm -> spread(Id, set_vm(Id, Vm#vm{announced = Member}, World))
     end.
 
-exit_if_removed(Id, View, World) ->
-    Phase = phase(Id, World),
-    Value = value(Id, World),
-    case Phase =:= left andalso (Value =:= none orelse not barrel_p2p_voter_policy:is_removing(Value, View)) of
-        true -> schedule_own(delay(), Id, exit, World);
-        false -> World
+%% As `barrel_p2p_departure' does, a stop waits for as long as its retirement makes progress.
+await_retirement(Id, World) ->
+    case {vm(Id, World), retirement(Id, World)} of
+        {#vm{stopping = none}, _} ->
+            World;
+        {#vm{stopping = Same}, Same} ->
+            World;
+        {Vm, {pending, _Progress} = Pending} ->
+            schedule_own(?PATIENCE_MS, Id, {exit, Pending}, set_vm(Id, Vm#vm{stopping = Pending}, World));
+        {Vm, Result} ->
+            schedule_own(delay(), Id, {exit, Result}, set_vm(Id, Vm#vm{stopping = Result}, World))
     end.
 
 perform({send, Names, Message}, Id, World) ->
@@ -408,8 +515,10 @@ perform({send, Names, Message}, Id, World) ->
     lists:foldl(Send, World, Names);
 perform({answer, To, Step, TakeOver, Reply}, Id, Before) ->
     World = take_over(TakeOver, Id, Before),
-    #{disk := Disk} = (host(Id, World))#host.stored,
-    perform({send, [To], {answer, Step, Disk, read_duties(Reply, Id, World)}}, Id, World);
+    #host{stored = #{disk := Disk}, write_ms = Ms} = host(Id, World),
+    schedule_own(Ms, Id, {send, To, {answer, Step, Disk, read_duties(Reply, Id, World)}}, World);
+perform(keep_silent, Id, World) ->
+    take_over(#{leases => [], silent_ms => infinity, marks => []}, Id, World);
 perform(set_timer, Id, World) ->
     case vm(Id, World) of
         #vm{has_timer = true} -> World;
@@ -469,16 +578,19 @@ perform_start({fetch, Plan}, _Round, Id, World) ->
 perform_start({begin_work, sponsored}, Round, Id, World) ->
     update_lifecycle(Id, {majority, Round, reached}, World);
 perform_start({begin_work, first}, Round, Id, Before) ->
-    World = apply_event(Id, restarted, Before),
+    World = allow_rivals(count({forced, retired}, Before), apply_event(Id, restarted, Before)),
     ok = check_cold_start(value(Id, World), Id, World),
     update_lifecycle(Id, {majority, Round, reached}, add_count(cold_start, World)).
+
+allow_rivals(0, World) -> World;
+allow_rivals(_Forces, World) -> World#world{rivals = possible}.
 
 fetch({How, Sources} = Plan, Id, World) ->
     Reached = [to_id(Name) || {Name, Run} <- maps:to_list(Sources), reaches_run(Id, to_id(Name), Run, World)],
     case {How, Reached} of
         {sponsored, [Sponsor | _]} -> copy_data([Sponsor], Plan, Id, World);
         {first, _} when length(Reached) =:= map_size(Sources) -> copy_data(Reached, Plan, Id, World);
-        _ -> schedule_own(250, Id, check, advance_start(Id, {fetch_failed, Plan}, World))
+        _ -> schedule_own(1000, Id, check, advance_start(Id, {fetch_failed, Plan}, World))
     end.
 
 reaches_run(Id, Source, Run, World) ->
@@ -617,9 +729,16 @@ vote(read, Key, {{From, _Run}, _Memory}, Id, Vote, World) ->
 finish(#request{kind = lease, sent = Sent}, _Key, _Holder, #world{now = Now} = World) when Now >= Sent + ?TERM_MS ->
     World;
 finish(#request{kind = lease, lineage = Lineage, sent = Sent}, _Key, Holder, #world{now = Now, leases = Leases} = World) ->
-    case Leases of
-        #{Lineage := {Other, Until}} when Other =/= Holder, Now < Until -> error({two_leaders, Now, Holder, Other});
-        #{} -> ok
+    Others = [
+        {Own, Other}
+     || {Own, {Other, Until}} <- maps:to_list(Leases),
+        Own =:= Lineage orelse is_forbidden_rival([Holder, Other], World),
+        Other =/= Holder,
+        Now < Until
+    ],
+    case Others of
+        [] -> ok;
+        _ -> error({two_leaders, Now, {Lineage, Holder}, Others})
     end,
     Lease = max({Holder, Sent + ?TERM_MS}, keep_if_held(Holder, maps:get(Lineage, Leases, none))),
     add_count(lease, World#world{leases = Leases#{Lineage => Lease}});
@@ -632,6 +751,10 @@ finish(#request{kind = read, expected = Expected, votes = Votes}, _Key, Holder, 
         Missed -> error({read_misses_records, World#world.now, Holder, Missed})
     end.
 
+%% A node leads only after its start, whereas these hosts also ask for leases before.
+is_forbidden_rival(Holders, #world{rivals = Rivals} = World) ->
+    Rivals =:= forbidden andalso [Id || {Id, _Run} <- Holders] -- working(World) =:= [].
+
 keep_if_held(Holder, {Holder, _Until} = Lease) -> Lease;
 keep_if_held(_Holder, _OtherOrNone) -> none.
 
@@ -642,6 +765,7 @@ keep_if_held(_Holder, _OtherOrNone) -> none.
 to_name(Id, Suffix) -> iolist_to_binary(["n", integer_to_list(Id), "@host", Suffix]).
 to_id(<<"n", Digit, "@host", _Suffix/binary>>) -> Digit - $0.
 pick(List) -> lists:nth(rand:uniform(length(List)), List).
+shuffle(List) -> [Element || {_Random, Element} <- lists:sort([{rand:uniform(), Each} || Each <- List])].
 host(Id, #world{hosts = Hosts}) -> map_get(Id, Hosts).
 name(Id, World) -> (host(Id, World))#host.name.
 vm(Id, World) -> (host(Id, World))#host.vm.

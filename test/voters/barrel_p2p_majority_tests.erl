@@ -16,10 +16,10 @@
 %%% Scenes
 %%%===================================================================
 
-a_new_cluster_needs_most_of_its_contacts_test() ->
+a_new_cluster_needs_all_its_contacts_test() ->
     ?assertEqual([1], working(cluster(1))),
-    Two = play([{start, 1}, {start, 2}], new(4)),
-    ?assertMatch({[], {contacts, _}}, {working(Two), wait(1, Two)}),
+    Two = play([{start, 1}, {start, 2}], new(3)),
+    ?assertEqual({[], {contacts, [<<"n3@host">>]}}, {working(Two), wait(1, Two)}),
     ?assertEqual([1, 2, 3], working(play([{start, 3}], Two))).
 
 after_stops_in_turn_all_wait_for_the_last_test_() ->
@@ -70,6 +70,12 @@ a_node_that_could_not_save_waits_although_it_stopped_last_test() ->
     World = play([{start, 2}], Waiting),
     ?assertEqual({[1, 2, 3], [tea]}, {working(World), voter_world:data(1, World)}).
 
+a_node_that_could_not_save_waits_for_the_last_good_disk_test() ->
+    Stopped = play([{{can_save, false}, 1}, {{write, tea}, 1} | each(stop, [3, 2, 1])], cluster(3)),
+    Waiting = play([{{can_save, true}, 1}, {start, 1}], Stopped),
+    ?assertEqual({voters, [<<"n2@host">>]}, wait(1, Waiting)),
+    ?assertEqual([tea], voter_world:data(1, play([{start, 2}], Waiting))).
+
 a_node_that_cannot_save_keeps_its_successor_in_a_crash_test() ->
     Alone = play([{{can_save, false}, 1}, {stop, 3}, {kill, 2}, {crash_server, 1}], cluster(3)),
     Waiting = play([{stop, 1}, {{can_save, true}, 1}, {start, 1}], Alone),
@@ -93,7 +99,7 @@ an_interrupted_fetch_founds_no_cluster_and_holds_up_no_restart_test() ->
     ?assertEqual([1], working(play([{start, 1}], Dark))).
 
 a_disk_that_was_retired_long_ago_holds_up_no_restart_test() ->
-    Stopped = play([{start, 1}, {start, 2}, {stop, 2}, {start, 3}, {stop, 1}, {stop, 3}], new(3)),
+    Stopped = play([{stop, 2}, {stop, 1}, {stop, 3}], cluster(3)),
     ?assertEqual([2, 3], working(play(each(start, [2, 3]), Stopped))).
 
 a_majority_that_stops_in_turn_does_not_wait_for_a_dead_node_test() ->

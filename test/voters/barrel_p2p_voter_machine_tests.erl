@@ -7,23 +7,23 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
--import(voter_world, [act/2, run/2, voters/2, has_quorum/2, phase/2, count/2]).
+-import(voter_world, [act/2, act_on/3, run/2, voters/2, has_quorum/2, phase/2, count/2, pick/1]).
 
 %% For a random run by hand
--export([check_consent/1, check_forces/1]).
+-export([check_consent/1, check_forces/1, check_founding/1, check_split_founding/1]).
 
 %% Longer than a verdict, and a change whose messages are lost several times.
 -define(SETTLE_MS, 20000).
--define(FORCES, [younger_of_two, heirs, restarted, forget]).
+-define(FORCES, [younger_of_two, heirs, departed, retired, restarted, forget]).
 
 %%%===================================================================
 %%% Changes
 %%%===================================================================
 
-two_of_three_contacts_found_a_cluster_test() ->
-    Alone = play([{start, [1]}], new()),
-    ?assertEqual({waiting, none}, {phase(1, Alone), voter_world:value(1, Alone)}),
-    ?assertEqual([1, 2, 3], lists:sort(voters(3, play([{start, [2]}, {start, [3]}], Alone)))).
+all_contacts_found_a_cluster_test() ->
+    Two = play([{start, [1, 2]}], new()),
+    ?assertEqual({waiting, none}, {phase(1, Two), voter_world:value(1, Two)}),
+    ?assertEqual([1, 2, 3], lists:sort(voters(3, play([{start, [3]}], Two)))).
 
 repaired_kills_keep_the_quorum_test() ->
     Replace = fun({Old, New}, World) -> play([{kill, [Old]}, {start, [New]}], World) end,
@@ -47,12 +47,21 @@ no_newcomer_gives_a_minority_a_quorum_test() ->
     ?assertEqual([1, 2], list_with_quorum(World)),
     ?assertEqual([1, 2, 3, 4, 5, 6], lists:sort(voters(6, play([heal], World)))).
 
-of_two_halves_only_the_one_with_the_oldest_voter_grows_test() ->
+of_two_halves_only_the_one_with_the_oldest_voter_goes_on_test() ->
     Before = cluster(4),
     [Oldest, Second | Younger] = voters(1, Before),
     Split = play([{cut, [6 | Younger]}], Before),
-    ?assertEqual([], list_with_quorum(Split)),
+    ?assertEqual({lists:sort([Oldest, Second]), []}, {list_with_quorum(Split), list_forces(Split)}),
     ?assertEqual(lists:sort([Oldest, Second, 5]), list_with_quorum(play([{start, [5, 6]}], Split))).
+
+two_voters_need_each_other_test() ->
+    Two = play([{stop, [3]}], cluster(3)),
+    ?assertEqual([], list_with_quorum(play([{cut, [2]}], Two))),
+    ?assertEqual([[], []], [list_with_quorum(play([{kill, [Id]}], Two)) || Id <- [1, 2]]).
+
+newcomers_that_crash_leave_the_quorum_test() ->
+    World = play([{start, [4, 5, 6]}, {power_off, [4, 5, 6]}], cluster(3)),
+    ?assertEqual({[1, 2, 3], []}, {list_with_quorum(World), list_forces(World)}).
 
 dropped_voters_and_one_of_the_majority_are_no_quorum_test() ->
     World = play([{cut, [4, 5]}, {cut, [3, 4, 5]}], cluster(5)),
@@ -140,6 +149,14 @@ either_of_two_voters_is_replaced_test() ->
     ?assertEqual({[Older, 4], []}, Replace(Younger)),
     ?assertEqual({[Younger, 4], [younger_of_two]}, Replace(Older)).
 
+no_voter_is_given_up_without_evidence_test() ->
+    Two = play([{stop, [3]}], cluster(3)),
+    [Older, Younger] = voters(1, Two),
+    Split = play([{cut, [Younger, 5]}, {start, [4, 5]}], Two),
+    ?assertEqual({[Older, 4], []}, {list_with_quorum(Split), list_forces(Split)}),
+    ?assertEqual([], list_with_quorum(play([{power_off, [Older]}, {start, [4]}], Two))),
+    ?assertEqual([], list_with_quorum(play([{power_off, [1, 2]}, {wipe, [1, 2]}, {start, [1, 2]}], cluster(3)))).
+
 a_voter_goes_on_when_all_missing_ones_have_returned_empty_test() ->
     Half = play([{kill, [1, 2]}, {wipe, [1, 2]}, {start, [1]}], cluster(3)),
     ?assertEqual([], list_with_quorum(Half)),
@@ -151,8 +168,10 @@ a_forget_gives_the_remaining_voters_a_quorum_test() ->
     ?assertEqual({[1, 2], 0}, {list_with_quorum(World), count(lost_to_rival, World)}).
 
 the_same_forget_on_two_nodes_reports_no_rival_test() ->
-    World = play([{kill, [3, 4]}, {forget_missing, [1, 2]}], cluster(4)),
-    ?assertEqual({[1, 2], 2, 0}, {list_with_quorum(World), count({forced, forget}, World), count(lost_to_rival, World)}).
+    Four = cluster(4),
+    {Older, Younger} = lists:split(2, voters(1, Four)),
+    World = play([{kill, Older}, {forget_missing, Younger}], Four),
+    ?assertEqual({lists:sort(Younger), 2, 0}, {list_with_quorum(World), count({forced, forget}, World), count(lost_to_rival, World)}).
 
 a_majority_that_loses_to_a_force_reports_it_test() ->
     Split = play([{cut, [3]}, {forget_missing, [3]}], cluster(3)),
@@ -161,49 +180,70 @@ a_majority_that_loses_to_a_force_reports_it_test() ->
     ?assertEqual([[3, 1, 2]], lists:usort([sort_tail(voters(Id, World)) || Id <- [1, 2, 3]])),
     ?assertEqual(2, count(lost_to_rival, World)).
 
-copies_of_one_disk_count_as_several_test() ->
-    World = play([{{copy_of, 3}, [4]}, {start, [4]}], cluster(3)),
-    ?assertEqual([1, 2, 3, 4], lists:sort(voters(1, World))).
+copies_of_running_disks_are_newcomers_test() ->
+    Before = cluster(3),
+    World = play([{{copy_of, Id}, [Id + 3]} || Id <- [1, 2, 3]] ++ [{start, [4, 5, 6]}], Before),
+    ListVoters = fun(When) -> [voter_world:voter(Id, When) || Id <- [1, 2, 3]] end,
+    ?assertEqual(ListVoters(Before), ListVoters(World)),
+    {Old, New} = lists:split(3, voters(1, World)),
+    ?assertEqual({voters(1, Before), [4, 5, 6], []}, {Old, lists:sort(New), list_forces(World)}).
 
 %%%===================================================================
 %%% Random runs
 %%%===================================================================
 
-without_a_force_there_is_one_lineage_and_no_operator_test_() ->
-    {timeout, 3600, fun() -> check_probes([lease, write, read, cold_start], fun check_consent/1) end}.
+without_an_operator_there_is_one_quorum_at_a_time_test_() ->
+    Probes = [lease, write, read, cold_start, {forced, departed}, {forced, retired}],
+    {timeout, 3600, fun() -> check_probes(Probes, fun check_consent/1) end}.
+
+three_empty_nodes_all_begin_test_() ->
+    {timeout, 3600, fun() -> check_probes([lease], fun check_founding/1) end}.
+
+a_netsplit_in_a_founding_makes_no_second_quorum_test_() ->
+    {timeout, 3600, fun() -> check_probes([lease], fun check_split_founding/1) end}.
 
 after_forces_and_lost_disks_one_command_restores_the_quorum_test_() ->
     Probes = [lease, lost_to_rival | [{forced, Cause} || Cause <- ?FORCES]],
     {timeout, 3600, fun() -> check_probes(Probes, fun check_forces/1) end}.
 
 check_probes(Probes, Check) ->
-    Worlds = [with_seed(Seed, Check) || Seed <- lists:seq(1, prove:rounds(40, 5000))],
+    Worlds = [prove:with_seed(Seed, Check) || Seed <- lists:seq(1, prove:rounds(40, 5000))],
     ?assertEqual([], [Probe || Probe <- Probes, lists:all(fun(World) -> count(Probe, World) =:= 0 end, Worlds)]).
 
-with_seed(Seed, Check) ->
-    try
-        Check(Seed)
-    catch
-        error:Reason:Stack -> erlang:raise(error, {{seed, Seed}, Reason}, Stack)
-    end.
-
 check_consent(Seed) ->
-    Actions = [start, start, start, start, kill, stop, cut, pair, pair, heal, power_cut],
-    World = repair(play_random(Seed, Actions)),
+    World = repair(play_random(Seed, list_actions())),
     Forces = lists:sum([count({forced, Cause}, World) || Cause <- ?FORCES]),
-    ?assertEqual([], list_forces(World) -- [younger_of_two]),
+    ?assertEqual([], list_forces(World) -- [younger_of_two, departed, retired]),
     ?assert(length(voter_world:lineages(World)) =< 1 + Forces),
     assert_agreed(World).
 
 check_forces(Seed) ->
-    Actions = [start, start, start, start, kill, stop, cut, pair, pair, heal, power_cut, replace, backup, roll_back],
-    Repaired = repair(play_random(Seed, [force_start, forget_missing | Actions])),
+    Actions = [force_start, forget_missing, replace, replace, backup, roll_back | list_actions()],
+    Repaired = repair(play_random(Seed, Actions)),
     assert_agreed(play([{force_start, [1]}, {forget_missing, [1]}, {wait, ?SETTLE_MS}], Repaired)).
+
+check_founding(Seed) ->
+    _ = rand:seed(exsss, Seed),
+    Start = fun(Id, World) -> run(pick([0, 0, 0, 5, 50, 500, 2000]), act({start, Id}, World)) end,
+    World = run(?SETTLE_MS, lists:foldl(Start, voter_world:new(3), voter_world:shuffle([1, 2, 3]))),
+    ?assertEqual([1, 2, 3], voter_world:working(World)),
+    assert_agreed(World).
+
+check_split_founding(Seed) ->
+    _ = rand:seed(exsss, Seed),
+    Started = run(rand:uniform(1500), act_on(start, [1, 2, 3], voter_world:new(3))),
+    assert_agreed(repair(run(?SETTLE_MS, act({cut, [pick([1, 2, 3])]}, Started)))).
+
+list_actions() ->
+    Departures = [stop, drain, undrain, {stop_and_kill, 0}, {stop_and_kill, 100}, {stop_and_kill, 5000}],
+    Faults = [kill, {next_write, fatal}, power_off, cut, pair, pair, heal, heal, power_cut],
+    lists:duplicate(8, start) ++ Departures ++ Faults.
 
 play_random(Seed, Actions) ->
     _ = rand:seed(exsss, Seed),
     Step = fun(_Number, World) -> run(pick([5, 50, 200, 2000, 10000]), act_random(pick(Actions), World)) end,
-    lists:foldl(Step, voter_world:new(pick([3, 4, 5, 6, 7])), lists:seq(1, 80)).
+    Started = act_on(start, [1, 2, 3], voter_world:new(pick([3, 4, 5, 6, 7]))),
+    lists:foldl(Step, Started, lists:seq(1, 80)).
 
 act_random(heal, World) ->
     act(heal, World);
@@ -225,7 +265,8 @@ act_in_turn(Actions, Id, World) ->
     lists:foldl(fun(Action, Acc) -> act({Action, Id}, Acc) end, World, Actions).
 
 repair(World) ->
-    play([heal, {start, voter_world:hosts(World)}, {wait, 60000}], World).
+    Hosts = voter_world:hosts(World),
+    play([heal, {{next_write, normal}, Hosts}, {undrain, Hosts}, {start, Hosts}, {wait, 60000}], World).
 
 assert_agreed(World) ->
     Hosts = voter_world:hosts(World),
@@ -245,17 +286,8 @@ new() ->
 cluster(Size) ->
     play([{start, [1, 2, 3]} | [{start, [Id]} || Id <- lists:seq(4, Size)]], new()).
 
-%% Each step is followed by the time to settle.
 play(Steps, World) ->
-    lists:foldl(fun(Step, Acc) -> run(?SETTLE_MS, play_step(Step, Acc)) end, World, Steps).
-
-play_step({wait, Ms}, World) -> run(Ms, World);
-play_step({cut, _Ids} = Cut, World) -> act(Cut, World);
-play_step(heal, World) -> act(heal, World);
-play_step({Action, Ids}, World) -> act_on(Action, Ids, World).
-
-act_on(Action, Ids, World) ->
-    lists:foldl(fun(Id, Acc) -> act({Action, Id}, Acc) end, World, Ids).
+    voter_world:play(Steps, ?SETTLE_MS, World).
 
 list_with_quorum(World) ->
     Running = [Id || Id <- voter_world:hosts(World), voter_world:is_running(Id, World)],
@@ -266,6 +298,3 @@ list_forces(World) ->
 
 sort_tail([Oldest | Others]) ->
     [Oldest | lists:sort(Others)].
-
-pick(List) ->
-    lists:nth(rand:uniform(length(List)), List).

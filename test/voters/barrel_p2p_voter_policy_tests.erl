@@ -7,7 +7,7 @@
 -include_lib("eunit/include/eunit.hrl").
 
 -import(barrel_p2p_voter_policy, [decide/2]).
--import(voter_samples, [name/1, voters/1, settled/1, view/1]).
+-import(voter_samples, [name/1, voters/1, settled/1, view/1, lose/3]).
 
 only_matching_nodes_with_their_data_are_admitted_test() ->
     Others = [{b, joining}, {c, waiting}, {d, fetched}, {e, #{may_vote => false}}, {f, #{is_current => false}}],
@@ -31,7 +31,15 @@ a_renamed_voter_keeps_its_age_test() ->
     ?assertEqual({change, [{Disk, name(z)}, B]}, decide(settled([a, b]), View)).
 
 nodes_that_all_stop_change_nothing_test() ->
-    ?assertEqual(none, decide(settled([a, b, c]), view([{a, left}, {b, leaving}, {c, leaving}]))).
+    ?assertEqual(none, decide(settled([a, b, c]), view([{Node, #{departure => stop}} || Node <- [a, b, c]]))).
+
+half_of_the_voters_drop_only_those_that_need_evidence_to_force_test() ->
+    Value = settled([a, b, c, d]),
+    Half = [{a, working}, {b, working}],
+    Decide = fun(Others) -> decide(Value, lose([c, d], silent, view(Half ++ Others))) end,
+    ?assertEqual({change, voters([a, b, c])}, Decide([{c, working}, {d, working}])),
+    ?assertEqual(none, Decide([{c, working}, {d, #{release => previous}}])),
+    ?assertEqual(none, Decide([{c, working}])).
 
 the_set_has_a_limit_and_further_nodes_do_not_wait_for_a_place_test() ->
     Nodes = [list_to_atom("n" ++ integer_to_list(N)) || N <- lists:seq(100, 249)],
@@ -50,8 +58,28 @@ a_value_is_founded_only_when_a_member_needs_it_test() ->
 no_voter_forces_beside_a_member_that_may_know_more_test() ->
     Value = settled([a, b]),
     Stuck = #{stuck_at => barrel_p2p_voter_value:id(Value)},
-    View = view([{b, working}, {c, Stuck}]),
+    WithoutA = fun(Nodes) -> lose([a], ended, view(Nodes ++ [{a, working}])) end,
+    View = WithoutA([{b, working}, {c, Stuck}]),
     ?assertEqual({force, younger_of_two}, decide(Value, View)),
     ?assertEqual(none, decide(Value, View#{unannounced := [name(a)]})),
-    ?assertEqual(none, decide(Value, view([{b, working}, {c, working}]))),
-    ?assertEqual(none, decide(Value, view([{b, waiting}, {c, Stuck}]))).
+    ?assertEqual(none, decide(Value, View#{silent := [name(d)]})),
+    ?assertEqual(none, decide(Value, WithoutA([{b, working}, {c, working}]))),
+    ?assertEqual(none, decide(Value, WithoutA([{b, waiting}, {c, Stuck}]))),
+    ?assertEqual(none, decide(Value, WithoutA([{b, #{departure => stop}}, {c, Stuck}]))).
+
+an_heir_is_no_evidence_test() ->
+    Value = settled([a, b, c]),
+    [{Original, _}] = voters([a]),
+    Heir = #{stuck_at => barrel_p2p_voter_value:id(Value), incarnation => 2},
+    Heirs = [{a, Heir#{disk => <<"restored">>, original => Original}}, {b, Heir#{disk => <<"empty">>}}],
+    #{seen := Seen} = view([{c, working}, {a, working}, {b, working}]),
+    View = (view([{c, working} | Heirs]))#{seen := Seen},
+    ?assertEqual(none, decide(Value, View)),
+    ?assertEqual(none, decide(Value, View#{ended := [{name(b), 1}]})),
+    ?assertEqual(none, decide(Value, View#{ended := [{name(a), 0}, {name(b), 1}]})),
+    ?assertEqual({force, heirs}, decide(Value, View#{ended := [{name(a), 1}, {name(b), 1}]})).
+
+a_single_voter_goes_on_from_its_backup_test() ->
+    [{Original, _}] = voters([a]),
+    View = view([{a, #{disk => <<"restored">>, original => Original}}]),
+    ?assertEqual({force, heirs}, decide(settled([a]), View)).
