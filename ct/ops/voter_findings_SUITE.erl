@@ -12,6 +12,7 @@
 %% Cases
 -export([
     jobs_get_their_majority_back_from_each_remedy/1,
+    a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning/1,
     a_missing_voter_outside_the_directory_is_shown_and_can_be_forgotten/1,
     too_few_members_for_the_first_voters_can_forget_the_others/1,
     a_number_for_min_members_asks_for_further_nodes/1,
@@ -31,6 +32,7 @@ suite() ->
 all() ->
     [
         jobs_get_their_majority_back_from_each_remedy,
+        a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning,
         a_missing_voter_outside_the_directory_is_shown_and_can_be_forgotten,
         too_few_members_for_the_first_voters_can_forget_the_others,
         a_number_for_min_members_asks_for_further_nodes,
@@ -62,16 +64,27 @@ jobs_get_their_majority_back_from_each_remedy(Config) ->
     D = add_node(),
     await_voters(A, [A, B, D]),
     ?assertMatch(#{C := {unreachable, no}, majority := #{spare := 1}}, read_members(A)),
-    {ok, _} = command(A, "forget", [atom_to_binary(C)]),
+    [await_unreachable(Node, [notice], 1) || Node <- [A, B, D]],
+    ?assertMatch({ok, _}, command(A, "doctor", [])),
+    ?assertMatch(#{members := #{total := 3, unreachable := 0}}, call(A, barrel_p2p_page_state, read, [])),
 
     ok = ?CLUSTER:kill_node(get(cluster), [B, D]),
-    await_incident(A, members_unreachable, [no_majority], "failures.md"),
+    await_incident(A, members_unreachable, [no_majority], "have ended"),
     E = add_node(),
     await_incident(A, members_unreachable, [no_majority], ?FORGET),
     ?assertMatch(#{E := {up, no}, majority := #{spare := -1}}, read_members(A)),
     forget_unreachable(A),
     await_voters(A, [A, E]),
     ?assertMatch({ok, _}, call(A, barrel_p2p_job_quorum, confirm, [majority])).
+
+a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning(Config) ->
+    [A, B, C] = start_cluster(3, [], Config),
+    start_singleton(A, majority),
+    D = add_node(),
+    await_voters(A, [A, B, C, D]),
+    ok = ?CLUSTER:partition(get(cluster), [[A, B, D], [C]]),
+    await_voters(A, [A, B, D]),
+    await_unreachable(A, [warning], 0).
 
 a_missing_voter_outside_the_directory_is_shown_and_can_be_forgotten(Config) ->
     [A, B] = start_cluster(2, [], Config),
@@ -186,6 +199,15 @@ await_incident(Node, Cause, Consequences, Remedy) ->
         ]
     end,
     await(Node, Read, [{Cause, Consequences, true}]).
+
+%% Waits for the level of the finding about unreachable members, and the number of replaced ones.
+await_unreachable(Node, Levels, Replaced) ->
+    Read = fun() ->
+        Findings = barrel_p2p_doctor_members:findings(barrel_p2p_doctor_members:local_facts()),
+        #{barrel_p2p_replaced_members := [{[], Count}]} = barrel_p2p_metrics:samples(),
+        {[Level || #{id := members_unreachable, level := Level} <- Findings], Count}
+    end,
+    await(Node, Read, {Levels, Replaced}).
 
 contains(Text, Part) ->
     string:find(Text, Part) =/= nomatch.

@@ -41,7 +41,7 @@
     %% a refutation or a new link
     | {life, run()}
     | expire.
-%% Each run has its last incarnation in the directory, and the time of its change of state.
+%% Each run has the time at which it was given up, and its last incarnation in the directory.
 -type ended() :: #{run() => {ms(), incarnation()}}.
 
 %% A run is in at most one of `up', `silent' and `ended'.
@@ -93,7 +93,7 @@ handle_event({vacancy, Run}, _Now, #state{ended = Ended} = State) when is_map_ke
     State;
 handle_event({vacancy, Run}, Now, #state{doubted = Doubted, silent = Silent} = State) ->
     case Silent of
-        #{Run := {_Since, Incarnation}} -> set_ended(Run, Incarnation, Now, State);
+        #{Run := {Since, Incarnation}} -> set_ended(Run, Incarnation, Since, State);
         #{} -> State#state{doubted = put_bounded(Run, Now, Doubted)}
     end;
 handle_event({life, Run}, Now, #state{doubted = Doubted, ended = Ended} = State) ->
@@ -139,10 +139,10 @@ set_silent(Run, Incarnation, Now, #state{silent = Silent, ended = Ended} = State
         ended = maps:remove(Run, Ended)
     }.
 
-set_ended(Run, Incarnation, Now, #state{silent = Silent, ended = Ended} = State) ->
+set_ended(Run, Incarnation, Since, #state{silent = Silent, ended = Ended} = State) ->
     State#state{
         silent = maps:remove(Run, Silent),
-        ended = put_bounded(Run, {Now, Incarnation}, Ended)
+        ended = put_bounded(Run, {Since, Incarnation}, Ended)
     }.
 
 %% The values sort by their time.

@@ -12,7 +12,7 @@
 -behaviour(gen_server).
 
 %% API
--export([list/0]).
+-export([list/0, of_unreachable/0]).
 %% Internal
 -export([start_link/0, put_member/2, handle_sign/2, notify/1, to_run/2]).
 %% gen_server
@@ -47,6 +47,23 @@
 list() ->
     Ended = maps:to_list(read_ended()),
     lists:sort([{binary_to_atom(Name), Incarnation} || {{Name, _}, {_, Incarnation}} <- Ended]).
+
+%% @doc Returns the unreachable members whose run has ended, each with the incarnation of its
+%% endpoint and the time of {@link barrel_p2p_clock} at which this node has given it up.
+-spec of_unreachable() -> [{node(), EndpointIncarnation :: non_neg_integer(), Ms :: integer()}].
+of_unreachable() ->
+    Offset = barrel_p2p_clock:now(millisecond) - erlang:monotonic_time(millisecond),
+    [
+        {binary_to_atom(Name), Started, Since + Offset}
+     || {{Name, Started} = Run, {Since, _}} <- maps:to_list(read_ended()), is_unreachable(Run)
+    ].
+
+is_unreachable({Name, _} = Run) ->
+    Node = binary_to_atom(Name),
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{status := unreachable} = Member} -> to_run(Node, Member) =:= Run;
+        _ -> false
+    end.
 
 %%%===================================================================
 %%% Inputs

@@ -68,6 +68,7 @@ catalogue() ->
         {barrel_p2p_token_optional, gauge, [], "1 while accept_without_token is set"},
         {barrel_p2p_token_revocations, gauge, [state], "revoked tokens: kept over a restart, or only_in_memory"},
         {barrel_p2p_members, gauge, [status], "other members of the cluster"},
+        {barrel_p2p_replaced_members, gauge, [], "unreachable members that have ended and were replaced"},
         {barrel_p2p_view_nodes, gauge, [view], "nodes in the active and the passive view"},
         {barrel_p2p_events_total, counter, [event], "up and down events of neighbours and members"},
         {barrel_p2p_broadcast_messages_total, counter, [kind], "messages of the broadcast tree by kind; duplicates are its redundancy"},
@@ -241,6 +242,7 @@ tokens(none) ->
 members() ->
     #{
         barrel_p2p_members => [{[Status], Count} || {Status, Count} <- barrel_p2p_node_state:count_members()],
+        barrel_p2p_replaced_members => [{[], length(barrel_p2p_replaced:list())}],
         barrel_p2p_view_nodes =>
             case barrel_p2p_gossip:find_views() of
                 {ok, {Active, Passive}} -> [{[active], length(Active)}, {[passive], length(Passive)}];

@@ -14,7 +14,9 @@ groups:
           description: Run barrel_p2p ready on that node for the reasons.
 
       - alert: BarrelP2PMemberUnreachable
-        expr: barrel_p2p_members{status="unreachable"} > 0
+        expr: >-
+          barrel_p2p_members{status="unreachable"} > 0
+          unless barrel_p2p_members{status="unreachable"} <= ignoring (status) barrel_p2p_replaced_members
         for: 10m
         labels: {severity: warning}
         annotations:

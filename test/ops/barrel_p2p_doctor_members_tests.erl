@@ -47,6 +47,12 @@ an_unreachable_member_is_a_warning_unless_it_is_no_voter_test() ->
     ?assertEqual([{members_unreachable, notice}], ids(#{unreachable => [{b@h, no_voter}]})),
     ?assertEqual([{members_unreachable, warning}], ids(#{unreachable => [{b@h, no_voter}, {c@h, voter}]})).
 
+a_replaced_member_is_a_notice_and_hides_no_other_test() ->
+    Replaced = {b@h, replaced},
+    ?assertEqual([{members_unreachable, notice}], ids(#{unreachable => [Replaced]})),
+    ?assertEqual([{members_unreachable, notice}], ids(#{unreachable => [Replaced], others => 0})),
+    ?assertEqual([{members_unreachable, warning}], ids(#{unreachable => [Replaced, {c@h, voter}]})).
+
 a_node_that_is_cut_off_is_not_called_the_only_member_test() ->
     CutOff = #{others => 0, configured => false, unreachable => [{b@h, no_voter}]},
     ?assertEqual([{members_unreachable, warning}], ids(CutOff)).

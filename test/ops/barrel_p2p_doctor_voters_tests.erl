@@ -27,7 +27,9 @@ each_state_has_at_most_one_finding_test_() ->
 
 the_remedy_fits_the_cause_test_() ->
     Rows = [
-        {"they may be working without it", 1, 2, #{}},
+        {"they may be working without it.*Only if.*forget --unreachable --force", 1, 2, #{}},
+        {"have ended.*forget --unreachable --force", 1, 2, #{ended => [<<"2">>, <<"3">>]}},
+        {"repair the network.*forget --unreachable --force", 1, 2, #{ended => [<<"2">>]}},
         {"forget --unreachable --force", 2, 2, #{}},
         %% new nodes have joined the minority
         {"forget --unreachable --force", 1, 2, #{matching => 3}},

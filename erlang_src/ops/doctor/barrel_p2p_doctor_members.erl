@@ -21,7 +21,8 @@
     left := false | left | name_lost,
     %% how many other members can be reached
     others := non_neg_integer(),
-    unreachable := [{node(), voter | no_voter}],
+    %% `replaced': see {@link barrel_p2p_replaced}
+    unreachable := [{node(), voter | no_voter | replaced}],
     %% the addresses of the unreachable members
     addresses => #{node() => [barrel_p2p_discovery:address()]},
     %% `held': this node reaches a majority of agreed voters, so no other side has one
@@ -66,6 +67,7 @@ local_facts() ->
     {Left, Failed} = {barrel_p2p_lifecycle:left(), barrel_p2p_lifecycle:failures()},
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
     Rows = barrel_p2p_directory:rows(),
+    Replaced = barrel_p2p_replaced:list(),
     #{
         member =>
             case barrel_p2p_endpoint:info() of
@@ -74,7 +76,7 @@ local_facts() ->
             end,
         left => Left,
         others => length(barrel_p2p_directory:members()),
-        unreachable => lists:sort([{Node, role(Node)} || {Node, #{status := unreachable}} <- Rows]),
+        unreachable => lists:sort([{Node, role(Node, Replaced)} || {Node, #{status := unreachable}} <- Rows]),
         addresses => maps:from_list([{Node, At} || {Node, #{status := unreachable, addresses := At}} <- Rows]),
         majority => judge_majority(barrel_p2p_doctor_voters:facts()),
         missing => [{Node, known_state(Node, Failed)} || Node <- Missing],
@@ -90,10 +92,11 @@ judge_majority(Voters) ->
         {false, _} -> unknown
     end.
 
-role(Node) ->
-    case barrel_p2p_remembered:is_voter(Node) of
-        true -> voter;
-        false -> no_voter
+role(Node, Replaced) ->
+    case {lists:member(Node, Replaced), barrel_p2p_remembered:is_voter(Node)} of
+        {true, _} -> replaced;
+        {false, true} -> voter;
+        {false, false} -> no_voter
     end.
 
 %% A contact that has restarted since the last attempt joins by itself.
@@ -150,17 +153,26 @@ findings(#{others := Others, missing := Missing, unreachable := Unreachable} = F
     Contacts = lists:append([contact(Node, State, Others) || {Node, State} <- Missing]),
     unreachable(Unreachable, Facts) ++ alone(Facts) ++ Contacts ++ dns(Facts).
 
+%% A finding about other members leaves the replaced ones out.
 unreachable([], _Facts) ->
     [];
-unreachable(Unreachable, #{others := Others} = Facts) ->
-    Named = [Node || {Node, _} <- lists:sublist(Unreachable, ?MAX_NAMES)],
-    Count = length(Unreachable),
+unreachable(Unreachable, Facts) ->
+    case lists:partition(fun({_Node, Role}) -> Role =:= replaced end, Unreachable) of
+        {Replaced, []} -> replaced(Replaced, Facts);
+        {_Replaced, Missed} -> missed(Missed, Facts)
+    end.
+
+replaced(Replaced, Facts) ->
+    #{nodes := Named} = Details = to_details(Replaced, Facts),
+    What = ["these members have ended, and other nodes have replaced them: ", names(Named)],
+    Remedy = "nothing; barrel_p2p forget --unreachable removes them before their records expire",
+    [barrel_p2p_finding:new(members_unreachable, notice, What, Remedy, Details)].
+
+missed(Unreachable, #{others := Others} = Facts) ->
+    #{nodes := Named, count := Count} = Details = to_details(Unreachable, Facts),
     What = io_lib:format("this node cannot reach ~b of the ~b members~ts: ~ts", [
         Count, Count + Others + 1, suggest_cut(Count, Facts), names(Named)
     ]),
-    Addresses = lists:append(maps:values(maps:with(Named, maps:get(addresses, Facts, #{})))),
-    Texts = lists:map(fun barrel_p2p_admin_text:address/1, Addresses),
-    Details = #{nodes => Named, addresses => Texts, count => Count},
     %% Devices and short-lived nodes are no voters, and are often away.
     Voters = length([Node || {Node, voter} <- Unreachable]),
     Level =
@@ -170,11 +182,17 @@ unreachable(Unreachable, #{others := Others} = Facts) ->
         end,
     [barrel_p2p_finding:new(members_unreachable, Level, What, advise(Voters, Facts), Details)].
 
+to_details(Unreachable, Facts) ->
+    Named = [Node || {Node, _} <- lists:sublist(Unreachable, ?MAX_NAMES)],
+    Addresses = lists:append(maps:values(maps:with(Named, maps:get(addresses, Facts, #{})))),
+    Texts = lists:map(fun barrel_p2p_admin_text:address/1, Addresses),
+    #{nodes => Named, addresses => Texts, count => length(Unreachable)}.
+
 advise(_Unreachable, #{majority := {lost, Remedy}}) ->
     Remedy;
 advise(_Unreachable, #{majority := held}) ->
     "start them, or repair the network; for a node that is gone for good, start a new one, and run "
-    "barrel_p2p forget NODE";
+    "barrel_p2p forget NODE if this finding stays";
 %% The others may be working, so a minority is offered no command that gives them up.
 advise(Unreachable, #{others := Others}) when Unreachable > Others + 1 ->
     "check the network of this node, and whether the others run: they may be working without it. "

@@ -26,6 +26,8 @@
     is_working := boolean(),
     %% the reachable members that match the key `voters', with this node and those that do not vote yet
     matching := non_neg_integer(),
+    %% the unreachable members whose VM has ended
+    ended => [Name :: binary()],
     min_members := pos_integer() | majority
 }.
 
@@ -48,16 +50,20 @@ advise(#{matching := Matching, min_members := Least}) when is_integer(Least), Ma
         "min_members; if the cluster has become smaller for good, lower min_members and restart",
         [Least]
     );
-advise(#{matching := Matching} = Facts) ->
-    case length(list_missing(Facts)) > Matching of
-        %% The others may be working, so the smaller side is offered no command that gives them up.
-        true ->
+advise(Facts) ->
+    [advise_first(Facts), "run barrel_p2p forget --unreachable --force on one node"].
+
+advise_first(#{matching := Matching} = Facts) ->
+    Missing = list_missing(Facts),
+    case Missing -- maps:get(ended, Facts, []) of
+        [] when Missing =/= [] ->
+            "the missing voters have ended: start them with their disks. If those are lost, ";
+        Silent when length(Silent) > Matching ->
             "check the network of this node, and whether the missing voters run: they may be working "
-            "without it. If their machines are lost for good, follow \"Most nodes are lost for good\" "
-            "in docs/how-to/failures.md";
-        false ->
+            "without it. Only if their machines are lost for good, ";
+        _Silent ->
             "start the missing voters with their disks, or repair the network. Only if they have "
-            "stopped for good, run barrel_p2p forget --unreachable --force"
+            "stopped for good, "
     end.
 
 %%%===================================================================
@@ -71,6 +77,7 @@ facts() ->
     Voters#{
         is_working => is_working(),
         matching => length(barrel_p2p_voter_names:list() -- barrel_p2p_voter_names:missing()),
+        ended => [atom_to_binary(Node) || {Node, _, _} <- barrel_p2p_deaths:of_unreachable()],
         min_members => barrel_p2p_mode:min_members()
     }.
 
@@ -107,9 +114,7 @@ describe_loss(#{rules := unfounded}) -> "this node has no majority to agree on t
 describe_loss(_Facts) -> "this node has no majority".
 
 no_spare([], #{voters := [_, _]}) ->
-    What =
-        "two voters cannot be safe: the loss of one ends the majority, and new nodes can give both "
-        "sides of a netsplit a majority",
+    What = "two voters need each other: the loss of one, or a netsplit, ends the majority",
     Remedy = "run a third node that matches the key voters",
     [barrel_p2p_finding:new(two_voters, notice, What, Remedy, #{})];
 no_spare([], _Facts) ->

@@ -44,7 +44,7 @@ read() ->
         neighbours => map_size(Neighbours),
         channels => map_size(Channels),
         channels_asleep => barrel_p2p_node_state:count_asleep(Channels),
-        members => members(barrel_p2p_node_state:members(Connections)),
+        members => members(drop_replaced(barrel_p2p_node_state:members(Connections))),
         voters => voters(barrel_p2p_node_state:voters()),
         links => links(Links),
         tokens => tokens(barrel_p2p_node_state:tokens()),
@@ -96,6 +96,11 @@ traffic() ->
         #{sent_bytes := Sent, received_bytes := Received} -> #{sent => Sent, received => Received};
         {error, closed} -> #{sent => 0, received => 0}
     end.
+
+%% The page draws an unreachable member as a fault. A notice of `doctor' names the replaced ones.
+drop_replaced(Members) ->
+    Replaced = barrel_p2p_replaced:list(),
+    [Member || #{node := Node} = Member <- Members, not lists:member(Node, Replaced)].
 
 %% The rows are this node, then the members with a connection, then the others by name. Unreachable members have at
 %% least a quarter of the rows if they need them.

@@ -33,6 +33,7 @@ faults() ->
     [
         {"NotReady", [{"ready", "1 0x60"}]},
         {"MemberUnreachable", [{"members{status='unreachable'}", "1x60"}]},
+        {"MemberUnreachable", [{"members{status='unreachable'}", "2x60"}, {"replaced_members", "1x60"}]},
         {"PeersRefused", [{"handshakes_total{outcome='token_revoked'}", "0+1x60"}]},
         {"LinksLost", [{"links_lost_total", "0+1x60"}]},
         {"TokenExpiring", [{"token_members{state='expiring'}", "1x60"}]},
@@ -68,6 +69,7 @@ finding(Level, Id) ->
 harmless() ->
     [
         [{"ready", "1 0x4 1x60"}, {"members{status='unreachable'}", "0 1x4 0x60"}],
+        [{"members{status='unreachable'}", "2x60"}, {"replaced_members", "2x60"}],
         [{"links_lost_total", "0 3x60"}, {"handshakes_total{outcome='accepted'}", "0+5x60"}],
         [{"states_lost_total", "2x10 0x60"}],
         [{"queue_reminders{state='retrying'}", "1x60"}, finding("warning", "queue_runs_crash")],
