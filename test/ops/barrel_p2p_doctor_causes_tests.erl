@@ -6,7 +6,7 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-a_pulled_cable_is_one_incident_without_a_dangerous_command_test() ->
+a_pulled_cable_is_one_incident_with_one_command_after_its_condition_test() ->
     Dns = #{empty => ["web1"], unresolved => [{"web2", timeout}], failed => [{address(), timeout}]},
     Voters = two_missing_voters(),
     Majority = {lost, barrel_p2p_doctor_voters:advise(Voters)},
@@ -20,7 +20,10 @@ a_pulled_cable_is_one_incident_without_a_dangerous_command_test() ->
     ?assertMatch([#{level := error, cause := #{id := members_unreachable}}], Incidents),
     Listed = barrel_p2p_doctor_causes:to_list(Incidents),
     ?assertEqual(lists:sort(Findings), lists:sort([maps:remove(caused_by, One) || One <- Listed])),
-    ?assertEqual(nomatch, re:run(barrel_p2p_cli_show:text(findings, Listed), "forget|recover|force|correct")).
+    Text = barrel_p2p_cli_show:text(findings, Listed),
+    Command = "Only if their machines are lost for good, run barrel_p2p forget --unreachable --force",
+    [Before, After] = string:split(Text, Command, all),
+    ?assertEqual(nomatch, re:run([Before, After], "forget|recover|force|correct")).
 
 voters_that_the_directory_lacks_are_one_incident_test() ->
     Others = [finding(Id, #{}) || Id <- [leader_no_quorum, queue_no_quorum, restart_needs_absent]],
