@@ -1,13 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What must be finished before this node goes: handovers, delivered reminders, a copy of its
-%%% maps on a node that stays, and the delivery of closed streams. A drain, an orderly stop and
-%%% `leave/0' wait for these. The module has no process.
+%%% @doc What must be finished before this node goes: the retirement of its voter, handovers, delivered
+%%% reminders, a copy of its maps on a node that stays, and the delivery of closed streams. A drain,
+%%% an orderly stop and `leave/0' wait for these. The module has no process.
+%%%
+%%% The node may be killed at any moment of its departure. So the retirement and a first copy begin at
+%%% once, and the node finishes its work as a non-voter. The last copy has the writes of that work.
 -module(barrel_p2p_departure).
 
 %% API
--export([begin_stop/1, start_first_copy/0, prepare_stop/0, leave/0, open_work/0, copy_maps/2]).
+-export([begin_stop/1, start_first_copy/0, prepare_stop/0, leave/0]).
+%% The steps of a drain
+-export([open_work/0, await_retirement/1, make_last_copy/3]).
 
 -export_type([work/0, copies/0]).
 
@@ -21,7 +26,11 @@
 %% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
 -type copies() :: #{maps => [barrel_p2p_map:name(), ...], last_copies => [barrel_p2p_map:name(), ...]}.
 
-%% How long a stop or a leave waits beyond the time that the children may need to stop.
+%% The last answer of `barrel_p2p_voters:retirement/0', and when the wait for another one ends.
+-type retirement_wait() :: {barrel_p2p_voter_policy:retirement(), barrel_p2p_time:deadline()} | none.
+
+%% How long a stop or a leave waits beyond the time that the children may need to stop, and for the next
+%% step of its retirement.
 -define(EXTRA_MS, 10000).
 %% How often that time is granted again while states are being sent, and while they wait for their successor.
 -define(SENDING_EXTENSIONS, 60).
@@ -82,39 +91,104 @@ open_work() ->
     Children = barrel_p2p_child_pending:drain_work(),
     without_empty(Children#{reminders => barrel_p2p_reminder:unread()}).
 
-%% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node has now. The wait
-%% also ends when `IsCancelled' returns `true'.
--spec copy_maps(barrel_p2p_time:deadline(), IsCancelled :: fun(() -> boolean())) -> copies().
-copy_maps(Deadline, IsCancelled) ->
-    await_copies(Deadline, fun(_Open) -> IsCancelled() end).
+%% @doc Waits for as long as the retirement of this node makes progress.
+-spec await_retirement(barrel_p2p_time:deadline()) -> ok.
+await_retirement(Deadline) ->
+    _ = await_retirement(none, Deadline),
+    ok.
 
+%% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node
+%% has now, or until `MayGiveUp' returns `true' for the open maps. Then tells the voters whether a
+%% cold start can do without this disk, which needs the work to be `finished'.
+-spec make_last_copy(finished | unfinished, barrel_p2p_time:deadline(), MayGiveUp) -> copies() when
+    MayGiveUp :: fun(([barrel_p2p_map:name()]) -> boolean()).
+make_last_copy(Work, Deadline, MayGiveUp) ->
+    Unconfirmed = await_copies(Deadline, MayGiveUp),
+    case {Work, lists:filter(fun barrel_p2p_map_sup:is_persistent/1, maps:keys(Unconfirmed))} of
+        {finished, []} -> ok = barrel_p2p_voters:report_copy(confirmed);
+        {_, _} -> ok = barrel_p2p_voters:report_copy(open)
+    end,
+    LastCopies = [Name || {Name, no_replica} <- maps:to_list(Unconfirmed), has_entries(Name)],
+    without_empty(#{maps => list_open(Unconfirmed), last_copies => lists:sort(LastCopies)}).
+
+%%%===================================================================
+%%% Copies
+%%%===================================================================
+
+make_first_copy() ->
+    IsCancelled = fun(_Open) -> barrel_p2p_lifecycle:departure() =:= none end,
+    try await_copies(barrel_p2p_time:deadline(?EXTRA_MS), IsCancelled) of
+        _Copies -> ok
+    catch
+        %% the application has stopped
+        error:badarg -> ok
+    end.
+
+%% Returns the maps that are not confirmed, with their states.
 await_copies(Deadline, MayGiveUp) ->
     Until = max(Deadline, barrel_p2p_time:now_ms() + ?CONFIRM_MS),
     Ticket = barrel_p2p_map_goal:new_ticket(),
-    Poll = fun(#{maps := Names, last_copies := Last}) ->
+    Poll = fun(Before) ->
         Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_voter_roster:departing()]},
         Pursue = fun(Name) ->
             barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))
         end,
-        States = [{Name, Pursue(Name)} || Name <- Names],
-        Open = [Name || {Name, State} <- States, State =:= waiting orelse State =:= fetching],
-        Uncopied = [Name || {Name, no_replica} <- States, has_entries(Name)],
-        {Open =:= [] orelse MayGiveUp(Open), #{maps => Open, last_copies => Last ++ Uncopied}}
+        States = maps:merge(Before, maps:from_list([{Name, Pursue(Name)} || Name <- list_open(Before)])),
+        Open = list_open(States),
+        {Open =:= [] orelse MayGiveUp(Open), maps:filter(fun(_Name, State) -> State =/= reached end, States)}
     end,
-    without_empty(poll(Poll, #{maps => barrel_p2p_map_sup:names(), last_copies => []}, Until)).
+    poll(Poll, maps:from_keys(barrel_p2p_map_sup:names(), waiting), Until).
+
+list_open(States) ->
+    lists:sort([Name || {Name, State} <- maps:to_list(States), State =:= waiting orelse State =:= fetching]).
 
 %%%===================================================================
-%%% Internal
+%%% The retirement
 %%%===================================================================
 
-make_first_copy() ->
-    IsCancelled = fun() -> barrel_p2p_lifecycle:departure() =:= none end,
-    try
-        copy_maps(barrel_p2p_time:deadline(?EXTRA_MS), IsCancelled)
-    catch
-        %% the application has stopped
-        error:badarg -> #{}
+-spec await_retirement(retirement_wait(), barrel_p2p_time:deadline()) -> retirement_wait().
+await_retirement(Before, Deadline) ->
+    barrel_p2p_backoff:poll(fun check_retirement/1, Before, Deadline).
+
+check_retirement(Before) ->
+    Retirement = barrel_p2p_voters:retirement(),
+    Patience =
+        case Before of
+            {Retirement, Until} -> Until;
+            _ -> barrel_p2p_time:deadline(?EXTRA_MS)
+        end,
+    IsAwaited = barrel_p2p_lifecycle:departure() =/= none andalso may_progress(Retirement),
+    case IsAwaited andalso barrel_p2p_time:time_left(Patience) > 0 of
+        true -> {again, {Retirement, Patience}};
+        false -> {done, {Retirement, Patience}}
     end.
+
+may_progress({pending, _Progress}) ->
+    true;
+%% In a change, values and announcements arrive in any order.
+may_progress({stuck, Missing}) ->
+    IsMissing = fun(Node) -> lists:member(atom_to_binary(Node), Missing) end,
+    barrel_p2p_voters:standing() =:= majority orelse lists:any(IsMissing, barrel_p2p_directory:members());
+may_progress(Retirement) when Retirement =:= retired; Retirement =:= last ->
+    false.
+
+log_needed_voter({stuck, [_ | _] = Missing}) ->
+    log_needed_voter(<<"too few voters are reachable to agree on its removal">>, #{missing => Missing});
+log_needed_voter({_PendingOrStuck, _Progress}) ->
+    log_needed_voter(<<"the change of the voters has not ended in time">>, #{});
+log_needed_voter(Retirement) when Retirement =:= retired; Retirement =:= last ->
+    ok.
+
+log_needed_voter(Cause, Fields) ->
+    barrel_p2p_log:report(warning, "this node goes while it is a voter, and the others may need it", Fields#{
+        cause => Cause,
+        remedy => <<"run barrel_p2p doctor on a node that stays; if it has no majority, start this "
+            "node or the missing voters again with their disks">>
+    }).
+
+%%%===================================================================
+%%% A stop or a leave
+%%%===================================================================
 
 hand_over_and_leave(Sup) ->
     %% the application of the caller would kill this process when it stops
@@ -128,14 +202,19 @@ hand_over_and_leave(Sup) ->
         barrel_p2p_coordination:count_leaving(-1)
     end.
 
+%% The retirement comes first, because it waits for a node that still starts, which can then take the
+%% work. Such a node may also appear during a long job.
+%%
 %% Children close streams while they stop, so the streams come last. A reader that never reads must
 %% not use up the time of a long job.
 finish_work() ->
     ok = start_first_copy(),
+    Wait = await_retirement(none, barrel_p2p_time:deadline(?SENDING_EXTENSIONS * ?EXTRA_MS)),
     #{job_ms := JobMs} = barrel_p2p_reminder_server:counts(),
     Deadline = add_ms(barrel_p2p_time:now_ms() + ?EXTRA_MS, max(JobMs, barrel_p2p_ownership:stop_ms())),
     ok = hand_over(barrel_p2p_directory:members(), Deadline, 0),
-    ok = barrel_p2p_voters:retire(),
+    {Retirement, _Patience} = await_retirement(Wait, barrel_p2p_time:deadline(?EXTRA_MS)),
+    ok = log_needed_voter(Retirement),
     barrel_p2p_stream_delivery:finish(min(Deadline, barrel_p2p_time:deadline(?EXTRA_MS))).
 
 %% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
@@ -169,7 +248,12 @@ await_all(Members, Deadline) ->
     MayGiveUp = fun(Names) ->
         barrel_p2p_time:time_left(Patience) =:= 0 andalso Names -- list_future_maps() =:= []
     end,
-    maps:merge(Work, maps:with([maps], await_copies(Deadline, MayGiveUp))).
+    Copies =
+        case map_size(Work) of
+            0 -> make_last_copy(finished, Deadline, MayGiveUp);
+            _ -> make_last_copy(unfinished, Deadline, MayGiveUp)
+        end,
+    maps:merge(Work, maps:with([maps], Copies)).
 
 %% Other replicas may refuse entries of these maps for longer than a stop can wait.
 list_future_maps() ->

@@ -6,9 +6,9 @@
 %%% A draining node is not ready ({@link barrel_p2p_ready}), and other nodes find neither its services nor its
 %%% members of groups. It neither opens nor accepts streams, and in a partial mesh it accepts no new distribution
 %%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
-%%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads,
-%%% and copy its maps ({@link barrel_p2p_departure}). A server of a Raft group, and a voter
-%%% of `quorum => majority', wait until the others have a majority.
+%%% stays a member, and open channels stay open. Other nodes take over its partitions, the names that it leads
+%%% and its vote, and copy its maps ({@link barrel_p2p_departure}). A server of a Raft group waits until
+%%% the others have a majority.
 %%%
 %%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_lifecycle}.
 -module(barrel_p2p_drain).
@@ -114,8 +114,10 @@ wait(Deadline, Pause) ->
         {true, _} ->
             Open = Work#{calls => calls(), streams => list_streams()},
             case Open =:= #{calls => [], streams => []} orelse barrel_p2p_time:time_left(Deadline) of
-                Done when Done =:= true; Done =:= 0 ->
-                    copy_maps(maps:merge(All, Open), Deadline);
+                true ->
+                    copy_maps(finished, maps:merge(All, Open), Deadline);
+                0 ->
+                    copy_maps(unfinished, maps:merge(All, Open), Deadline);
                 Left ->
                     receive
                     after min(Pause, Left) -> wait(Deadline, barrel_p2p_backoff:double(Pause, ?MAX_PAUSE_MS))
@@ -127,21 +129,38 @@ list_streams() ->
     IsAwaited = fun(#{node := Peer}) -> not barrel_p2p_directory:is_unreachable(Peer) end,
     lists:filter(IsAwaited, barrel_p2p_streams:list()).
 
-%% The other work may write maps, so they come after it.
-copy_maps(Open, Deadline) ->
-    Copies = barrel_p2p_departure:copy_maps(Deadline, fun() -> not barrel_p2p_lifecycle:is_draining() end),
+%% The other work may write maps, so they come after it. The node that gets the vote may be the only one
+%% to take them.
+copy_maps(Work, Open, Deadline) ->
+    ok = barrel_p2p_departure:await_retirement(Deadline),
+    IsCancelled = fun(_OpenMaps) -> not barrel_p2p_lifecycle:is_draining() end,
+    Copies = barrel_p2p_departure:make_last_copy(Work, Deadline, IsCancelled),
     Quorum = barrel_p2p_backoff:poll(fun check_quorum/0, Deadline),
     await_raft(maps:merge(Open, maps:merge(Copies, Quorum)), Deadline).
 
 check_quorum() ->
-    case {barrel_p2p_voters:check_stop(), barrel_p2p_lifecycle:is_draining()} of
-        {{needed_without, Missing}, true} ->
+    case barrel_p2p_lifecycle:is_draining() andalso list_awaited_voters() of
+        [_ | _] = Nodes -> {again, #{quorum => Nodes}};
+        _ -> {done, #{}}
+    end.
+
+list_awaited_voters() ->
+    case {barrel_p2p_voters:retirement(), list_missing_members()} of
+        {{stuck, [_ | _] = Names}, _} -> lists:usort(lists:map(fun erlang:binary_to_atom/1, Names));
+        {{_StuckOrPending, _}, []} -> [node()];
+        {_, Missing} -> Missing
+    end.
+
+%% Returns the unreachable members, if the others are too few for a number in `min_members'.
+list_missing_members() ->
+    case barrel_p2p_voters:check_stop() of
+        {needed_without, Missing} ->
             case is_majority_used() of
-                true -> {again, #{quorum => Missing}};
-                false -> {done, #{}}
+                true -> Missing;
+                false -> []
             end;
-        _ ->
-            {done, #{}}
+        ok ->
+            []
     end.
 
 %% This node also votes for the workers of other nodes.

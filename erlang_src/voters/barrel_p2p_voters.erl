@@ -13,7 +13,7 @@
 %% Changing
 -export([require/0, forget/1]).
 %% A departure
--export([retire/0, retirement/0, report_copy/1]).
+-export([retirement/0, report_copy/1]).
 %% Internal
 -export([fate_of/2, handle_broadcast/1]).
 
@@ -29,9 +29,6 @@
     needed := pos_integer(),
     spare := integer()
 }.
-
-%% How long a stop waits for its removal, which takes four writes on each voter.
--define(RETIRE_MS, 5000).
 
 %%%===================================================================
 %%% Reading
@@ -156,18 +153,6 @@ is_too_few(Staying) ->
 -spec require() -> ok.
 require() ->
     barrel_p2p_voter_server:require_value().
-
-%% @doc For a node that stops and has handed its work over: waits briefly until it is no voter. The
-%% other voters then need it neither for a quorum nor for a cold start.
--spec retire() -> ok.
-retire() ->
-    Check = fun() ->
-        case retirement() of
-            {pending, _Progress} -> {again, ok};
-            _ -> {done, ok}
-        end
-    end,
-    barrel_p2p_backoff:poll(Check, barrel_p2p_time:deadline(?RETIRE_MS)).
 
 %% @doc Returns how far this departing node is with giving up its vote.
 -spec retirement() -> barrel_p2p_voter_policy:retirement().
