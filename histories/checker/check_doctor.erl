@@ -100,6 +100,7 @@ is_of_shop(Id, _Text) ->
 causes() ->
     [
         {silent_member, ?STATE_MS, [members_unreachable, restart_needs_absent, majority_at_risk, split]},
+        {{any, [missing]}, ?STATE_MS, [members_replaced]},
         {silent_member, ?CHANNEL_MS, [neighbour_silent, mesh_incomplete]},
         {silent_member, ?LOSS_MS, [links_lost]},
         {absent_contact, ?FAILURE_MS, [contact_unreachable]},
@@ -223,9 +224,11 @@ judge_omissions(Ids, Host, Ms, #history{faults = Faults} = History) ->
 expect_fault(#fault{kind = Kind} = Fault, Host, Ms, #history{lives = Lives} = History) when
     Kind =:= kill; Kind =:= pause; Kind =:= cut
 ->
-    case lists:any(fun(Life) -> misses(Host, Life, Fault, Ms, History) end, Lives) of
-        true -> [members_unreachable];
-        false -> []
+    Missed = [Life || Life <- Lives, misses(Host, Life, Fault, Ms, History)],
+    case {Missed, lists:all(fun(Life) -> may_be_replaced(Life, Host, Ms, History) end, Missed)} of
+        {[], _} -> [];
+        {_, true} -> [members_unreachable, members_replaced];
+        {_, false} -> [members_unreachable]
     end;
 expect_fault(#fault{kind = token, hosts = [Host]} = Fault, Host, Ms, History) ->
     case has_healthy_peers(Fault, Ms, History) of
@@ -257,6 +260,13 @@ misses(Host, #life{host = Other, leaves = Leaves} = Life, #fault{from = From}, M
         check_spread:is_linked(Other, Host, From - ?SPREAD_MS, From - 1, History) andalso
         check_phases:holds(IsApart, Host, From, Ms, History) andalso
         not had([skip, token], From, Ms, History).
+
+%% The VM has ended, and the side has a younger one and a quorum.
+may_be_replaced(#life{from = Start, to = Exit}, Host, Ms, #history{lives = Lives} = History) ->
+    #side{hosts = Hosts, voters = Voters} = check_phases:side_at(Host, Ms, History),
+    Running = [check_timeline:life_at(Peer, Ms + 1, Lives) || Peer <- Hosts],
+    Exit =< Ms andalso Voters =/= none andalso
+        lists:any(fun(#life{ready = Ready}) -> Ready > Start end, Running).
 
 %% A node learns of a revocation or of its wrong clock only from a healthy peer.
 has_healthy_peers(#fault{hosts = [Host], from = From} = Fault, Ms, History) ->

@@ -8,7 +8,7 @@
 %%% <li>`loss': nodes of the side were killed, paused or cut off, or their disks have filled.</li>
 %%% <li>`reunion': the side has met nodes that were working apart from it.</li>
 %%% <li>`trouble': a node has a wrong time or no valid token, or no relay to a peer.</li>
-%%% <li>`{regained, Need}': the side has lacked this until now.</li>
+%%% <li>`{regained, Need}': the side has lacked this until now, or may need a force for its quorum.</li>
 %%% </ul>
 -module(check_duty).
 
@@ -32,6 +32,8 @@
 %% The children have moved this long after a change of the workers.
 -define(MOVE_MS, 10000).
 -define(SMALL_CLUSTER, 8).
+%% After a force, new leases wait until those of the former voters have ended.
+-define(LEASE_TERM_MS, 12000).
 
 %%%===================================================================
 %%% Questions
@@ -128,8 +130,10 @@ list_shocks(#side{hosts = Hosts} = Side, #phase{sides = Former}, Ms, History) ->
     IsRegained = fun(Need) ->
         has(Need, Side, History) andalso not lists:any(fun(Origin) -> has(Need, Origin, History) end, Origins)
     end,
+    NeedsForce = Side#side.may_force andalso (Lost =/= [] orelse IsRegained(voters)),
     Kinds = [
         {loss, Lost =/= [], failover_ms(Lost, Hosts, History)},
+        {{regained, voters}, NeedsForce, failover_ms(Lost, Hosts, History) + ?LEASE_TERM_MS},
         {reunion, length(Working) > 1, ?MERGE_MS}
         | [{{regained, Need}, IsRegained(Need), ?FAILOVER_MS} || Need <- ?NEEDS -- [member, disk]]
     ],

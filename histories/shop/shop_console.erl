@@ -56,12 +56,13 @@ finish_command(Answer) -> Answer.
 collect_rows(done) -> [];
 collect_rows({Rows, Next}) -> Rows ++ collect_rows(Next()).
 
-%% @doc Returns the findings that make `barrel_p2p doctor' fail.
+%% @doc Returns the findings that make `barrel_p2p doctor' fail, and its notice of replaced members.
 -spec doctor() -> [{Id :: atom(), What :: binary()}].
 doctor() ->
     {_Status, Findings} = command("doctor", []),
     Serious = lists:filter(fun barrel_p2p_finding:needs_action/1, Findings),
-    [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious].
+    Replaced = [Notice#{id := members_replaced} || #{id := members_unreachable} = Notice <- Findings -- Serious],
+    [{Id, unicode:characters_to_binary(What)} || #{id := Id, what := What} <- Serious ++ Replaced].
 
 -spec has_quorum() -> boolean().
 has_quorum() ->

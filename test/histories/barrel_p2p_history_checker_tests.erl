@@ -733,6 +733,11 @@ doctor_names_the_faults_of_the_plan_and_no_others_test() ->
     ?assertEqual(["doctor_invents/members_unreachable"], judge(doctor(1, [members_unreachable]))),
     ?assertEqual(["doctor_invents/map_file"], judge([Cut, doctor(1, [members_unreachable, map_file])])).
 
+doctor_calls_a_member_replaced_only_if_its_vm_has_ended_test() ->
+    Replaced = [start(10, 4), doctor(1, [members_replaced])],
+    ?assertEqual([], judge([kill(100, 3), Replaced])),
+    ?assertEqual(["doctor_invents/members_replaced", "doctor_omits/cut"], judge([cut(100, 200), Replaced])).
+
 each_pod_is_a_contact_test() ->
     Events = [cut(100, 200), doctor(1, [members_unreachable, contact_unreachable])],
     ?assertEqual(["doctor_invents/contact_unreachable"], judge(Events, #{contacts => 1})),
