@@ -89,6 +89,8 @@
     start :: check_bounds:certainty(),
     %% whether each of its hosts has the replies of the database
     has_database :: boolean(),
+    %% whether it surely has most voters without a change of their set
+    has_majority :: boolean(),
     %% whether its voters may go on without the consent of a majority, and without an operator
     may_force :: boolean()
 }).

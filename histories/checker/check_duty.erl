@@ -8,7 +8,7 @@
 %%% <li>`loss': nodes of the side were killed, paused or cut off, or their disks have filled.</li>
 %%% <li>`reunion': the side has met nodes that were working apart from it.</li>
 %%% <li>`trouble': a node has a wrong time or no valid token, or no relay to a peer.</li>
-%%% <li>`{regained, Need}': the side has lacked this until now, or may need a force for its quorum.</li>
+%%% <li>`{regained, Need}': the side has lacked this until now, or must change its voters to have a quorum.</li>
 %%% </ul>
 -module(check_duty).
 
@@ -131,9 +131,11 @@ list_shocks(#side{hosts = Hosts} = Side, #phase{sides = Former}, Ms, History) ->
         has(Need, Side, History) andalso not lists:any(fun(Origin) -> has(Need, Origin, History) end, Origins)
     end,
     NeedsForce = Side#side.may_force andalso (Lost =/= [] orelse IsRegained(voters)),
+    Failover = failover_ms(Lost, Hosts, History),
     Kinds = [
-        {loss, Lost =/= [], failover_ms(Lost, Hosts, History)},
-        {{regained, voters}, NeedsForce, failover_ms(Lost, Hosts, History) + ?LEASE_TERM_MS},
+        {loss, Lost =/= [], Failover},
+        {{regained, voters}, Lost =/= [] andalso not Side#side.has_majority, Failover},
+        {{regained, voters}, NeedsForce, Failover + ?LEASE_TERM_MS},
         {reunion, length(Working) > 1, ?MERGE_MS}
         | [{{regained, Need}, IsRegained(Need), ?FAILOVER_MS} || Need <- ?NEEDS -- [member, disk]]
     ],

@@ -130,7 +130,8 @@ found_raft(unfounded, Groups, Servers, Ms) ->
     end.
 
 %% A node is fit from its first readiness until the plan ends it. Losing its readiness is no excuse.
-to_side(Group, Ms, Open, #{quorum := Quorum, start := Start, may_force := MayForce}, Raft) ->
+to_side(Group, Ms, Open, Judgement, Raft) ->
+    #{quorum := Quorum, start := Start, has_majority := HasMajority, may_force := MayForce} = Judgement,
     Fit = [L || L <- Group, L#life.ready =< Ms, not has([pause, skip, full_disk, disk_trial], L, Open)],
     Staying = [L || L <- Fit, not check_timeline:is_departing(L, Ms)],
     Workers = [L || L <- Staying, L#life.version =/= client, not has([bad_version], L, Open)],
@@ -143,6 +144,7 @@ to_side(Group, Ms, Open, #{quorum := Quorum, start := Start, may_force := MayFor
         servers = count_servers(hosts(Group), hosts(Replicas), Raft),
         start = Start,
         has_database = not lists:any(fun(Life) -> has([database_outage, lost_replies], Life, Open) end, Group),
+        has_majority = HasMajority,
         may_force = MayForce
     }.
 

@@ -104,10 +104,12 @@ advance(Ms, Sides, History, #voters{groups = Former} = Before) ->
     After#voters{groups = Groups}.
 
 %% @doc Returns what holds for one of the sides of the last {@link advance/4}.
--spec judge([#life{}], history(), voters()) -> #{quorum | start := certainty(), may_force := boolean()}.
+-spec judge([#life{}], history(), voters()) ->
+    #{quorum | start := certainty(), has_majority | may_force := boolean()}.
 judge(Lives, History, #voters{groups = Groups}) ->
     #group{start = Start, may_force = MayForce} = Group = lists:keyfind(Lives, #group.lives, Groups),
-    #{quorum => judge_quorum(Group, History), start => Start, may_force => MayForce}.
+    HasMajority = Group#group.view =/= none andalso judge_majority(Group, History) =:= certain,
+    #{quorum => judge_quorum(Group, History), start => Start, has_majority => HasMajority, may_force => MayForce}.
 
 %% @doc An answer can change so long after a side has formed, without another event.
 -spec stragglers_ms() -> pos_integer().
