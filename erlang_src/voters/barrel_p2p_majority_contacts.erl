@@ -4,14 +4,14 @@
 %%% @doc Whether the contacts allow an empty node to found a cluster. The functions run in the caller.
 %%%
 %%% A silent contact may have the data of the cluster, so all contacts must have answered. That holds
-%%% whatever the application uses, because it may open its first map at any later time. Only contacts
-%%% that {@link barrel_p2p_lasting_dir} bars from storing need no more than a majority.
+%%% whatever the application uses, because it may open its first map at any later time. More than
+%%% half are enough only if {@link barrel_p2p_lasting_dir} bars all reachable members from storing.
 %%%
 %%% A DNS name is one contact. It has answered when each of its addresses has.
 -module(barrel_p2p_majority_contacts).
 
 %% API
--export([check/0, list_silent/0]).
+-export([check/1, list_silent/0]).
 %% The pure rules
 -export([count/3, select_silent/2]).
 
@@ -25,12 +25,12 @@
 %%%===================================================================
 
 %% @doc Returns what a founding waits for.
--spec check() -> enough | barrel_p2p_lifecycle_machine:majority_wait().
-check() ->
+-spec check(barrel_p2p_voter_member:view()) -> enough | barrel_p2p_lifecycle_machine:majority_wait().
+check(View) ->
     Refusals = barrel_p2p_lifecycle_contacts:refusals(barrel_p2p_lifecycle:contacts()),
     Dns = barrel_p2p_lifecycle:dns(),
     case {Refusals, list_unresolved(Dns)} of
-        {[], []} -> check_answers(barrel_p2p_contacts:names(), list_found(Dns));
+        {[], []} -> check_answers(barrel_p2p_contacts:names(), list_found(Dns), View);
         {[], Unresolved} -> {unresolved, lists:map(fun label/1, Unresolved)};
         {_, _} -> {refusing, [label(Contact) || {Contact, _Reason} <- Refusals]}
     end.
@@ -95,14 +95,12 @@ list_found(Dns) ->
 
 %% A name without an address stands for a node that is down. Without a mode that does not hold for a
 %% single name, which may list only the nodes that are ready.
-check_answers([], []) ->
+check_answers([], [], _View) ->
     wait_in_production([]);
-check_answers([], [{Name, []}]) ->
+check_answers([], [{Name, []}], _View) ->
     wait_in_production([label(Name)]);
-check_answers(Named, Found) ->
-    Contacts = to_contacts(Named, Found),
-    Reached = lists:map(fun label/1, [node() | barrel_p2p_directory:members()]),
-    count(Contacts, Reached, find_needed(Contacts)).
+check_answers(Named, Found, #{members := Members, unannounced := Unannounced}) ->
+    count(to_contacts(Named, Found), maps:keys(Members) ++ Unannounced, find_needed(Members)).
 
 wait_in_production(Missing) ->
     case barrel_p2p_mode:is_production() of
@@ -110,12 +108,11 @@ wait_in_production(Missing) ->
         false -> enough
     end.
 
-%% A worker without a directory must not found the cluster for contacts that have one.
-find_needed(Contacts) ->
-    IsContact = lists:member(label(node()), lists:append(Contacts)),
-    case barrel_p2p_lasting_dir:check() of
-        {error, _} when IsContact -> most;
-        _ -> all
+%% The other waiting nodes follow a founder, so a worker without a directory must wait for their sake.
+find_needed(Members) ->
+    case lists:all(fun(Member) -> map_get(cannot_store, Member) end, maps:values(Members)) of
+        true -> most;
+        false -> all
     end.
 
 to_contacts(Named, Found) ->

@@ -35,6 +35,8 @@
     has_drained := boolean(),
     %% in a cold start, it misses a node that departed with uncopied writes
     awaits_copies := boolean(),
+    %% it is in production without a lasting `node_dir', so it opens no persistent map
+    cannot_store := boolean(),
     %% its name matches the key `voters'
     may_vote := boolean(),
     %% the disk takes writes, and has no map only in part

@@ -196,9 +196,8 @@ check(Event, StartEvent, State, Data) ->
         {loading, {waiting, _Round, _Dials}} ->
             {next_state, loading, keep_waiting(apply_event(Event, read_view(Data)))};
         {waiting, {waiting, Round, Dials}} ->
-            Contacts = barrel_p2p_majority_contacts:check(),
             Checked = apply_event(Event, read_view(Data)),
-            {next_state, waiting, keep_waiting(advance_start(StartEvent, Round, {Contacts, Dials}, Checked))};
+            {next_state, waiting, keep_waiting(advance_start(StartEvent, Round, Dials, Checked))};
         {_State, _Status} ->
             {next_state, running, apply_event(Event, read_view(end_start(Data)))}
     end.
@@ -265,11 +264,12 @@ apply_load(damaged, Data) ->
 apply_load(unreadable, #data{driver = Driver} = Data) ->
     apply_event(lost_data, Data#data{driver = barrel_p2p_voter_driver:keep_file(Driver)}).
 
-advance_start(Event, Round, {Contacts, Dials}, #data{driver = Driver, start = Before} = Data) ->
+advance_start(Event, Round, Dials, #data{driver = Driver, start = Before} = Data) ->
+    View = barrel_p2p_voter_driver:complete_view(Data#data.view, Driver),
     Facts = #{
         value => barrel_p2p_voter_driver:value(Driver),
-        view => barrel_p2p_voter_driver:complete_view(Data#data.view, Driver),
-        contacts => Contacts,
+        view => View,
+        contacts => barrel_p2p_majority_contacts:check(View),
         has_begun_alone => barrel_p2p_majority_trial:has_begun_alone(),
         is_dialling => Dials =:= dialling
     },

@@ -55,6 +55,7 @@ read_own(#{departure := Departure, is_uncopied := IsUncopied} = Own) ->
         is_uncopied => IsUncopied,
         has_drained => false,
         awaits_copies => false,
+        cannot_store => barrel_p2p_lasting_dir:find_fault() =/= none,
         may_vote => barrel_p2p_remembered:is_voter(node()),
         is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
         incarnation => barrel_p2p_endpoint:incarnation(),

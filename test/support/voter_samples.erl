@@ -32,6 +32,7 @@ member(Node, Phase) ->
         is_uncopied => false,
         has_drained => false,
         awaits_copies => false,
+        cannot_store => false,
         may_vote => true,
         is_current => true,
         incarnation => 1,

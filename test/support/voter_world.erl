@@ -428,6 +428,7 @@ view(Id, #world{now = Now} = World) ->
         may_vote => true,
         is_current => CanSave,
         incarnation => Run,
+        cannot_store => false,
         needs_value => true,
         has_unused_data => false
     },

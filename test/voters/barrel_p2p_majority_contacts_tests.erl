@@ -34,22 +34,38 @@ each_founding_by_most_contacts_presumes_all_of_them_test() ->
 a_forced_founding_counts_no_silent_contact_test() ->
     ?assertEqual([], select_silent(contacts(), lists:sublist(?NAMES, 2))).
 
-a_netsplit_does_not_change_the_silent_contacts_test_() ->
-    {setup, fun test_groups:start/0, fun test_groups:stop/1, fun check_netsplit/0}.
+five_contacts_test_() ->
+    {foreach, fun start/0, fun stop/1, [
+        fun one_node_that_can_store_makes_all_wait/0,
+        fun a_netsplit_does_not_change_the_silent_contacts/0
+    ]}.
 
-check_netsplit() ->
-    ok = application:set_env(barrel_p2p, contact_nodes, [a@h, b@h, c@h, d@h, e@h]),
+start() ->
+    Started = test_groups:start(),
+    ok = application:set_env(barrel_p2p, contact_nodes, lists:map(fun erlang:binary_to_atom/1, ?NAMES)),
+    Started.
+
+stop(Started) ->
+    ok = application:unset_env(barrel_p2p, contact_nodes),
+    test_groups:stop(Started).
+
+one_node_that_can_store_makes_all_wait() ->
+    Reached = [<<"worker@h">> | lists:sublist(?NAMES, 3)],
+    Check = fun(Storing) ->
+        Members = [{Name, #{cannot_store => not lists:member(Name, Storing)}} || Name <- Reached],
+        barrel_p2p_majority_contacts:check(#{members => maps:from_list(Members), unannounced => []})
+    end,
+    ?assertEqual(enough, Check([])),
+    ?assertEqual([{contacts, [<<"d@h">>, <<"e@h">>]}], lists:usort(lists:map(Check, subsets(Reached) -- [[]]))).
+
+a_netsplit_does_not_change_the_silent_contacts() ->
     ListSilent = fun(Status) ->
         Member = #{key => <<0:256>>, addresses => [], incarnation => 1, hidden => false, status => Status},
         lists:foreach(fun(Node) -> barrel_p2p_directory:put(Node, Member) end, [a@h, b@h, c@h]),
         barrel_p2p_majority_contacts:list_silent()
     end,
-    try
-        ?assertEqual([<<"d@h">>, <<"e@h">>], ListSilent(up)),
-        ?assertEqual([<<"d@h">>, <<"e@h">>], ListSilent(unreachable))
-    after
-        application:unset_env(barrel_p2p, contact_nodes)
-    end.
+    ?assertEqual([<<"d@h">>, <<"e@h">>], ListSilent(up)),
+    ?assertEqual([<<"d@h">>, <<"e@h">>], ListSilent(unreachable)).
 
 contacts() ->
     [[Name] || Name <- ?NAMES].
