@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use barrel_node::{Event, Link, NodeId, Status};
 use barrel_quic::identity::name::NodeName;
-use barrel_quic::seam::{Candidate, OpenError, PathFailure};
+use barrel_quic::seam::{Candidate, LinkStats, OpenError, PathFailure, PathReport};
 
 use super::Driver;
 use crate::{Announcement, Notification, Run, Sign};
@@ -14,6 +14,11 @@ impl Driver {
     /// Passes on the signs that the gossip node has from this node and from other members.
     pub(super) fn pass_on_sign(&mut self, event: &Event) {
         let (member, sign) = match *event {
+            // Members without a link to this node get no other sign of life.
+            Event::Vacancy { node, .. } if node == self.node.id() => {
+                let now = self.now();
+                return self.node.announce_life(now);
+            }
             Event::Vacancy { node, incarnation } => {
                 let state = self.node.members().state(node);
                 // The record of a successor may have arrived since the event.
@@ -60,34 +65,23 @@ impl Driver {
 
     /// Reports the runs of this name at whose place a failed dial has found the port closed.
     pub(super) fn check_places(&mut self, name: &NodeName, error: &OpenError) {
-        let mut places = self.places.of_name(name);
-        // A run that has started during the dial has a link.
-        let is_linked = self.links.values().any(|entry| entry.name == *name);
-        if places.is_empty() || is_linked {
-            return;
-        }
-        let closed = self.find_closed_ports(name, error);
-        places.retain(|(_, address)| closed.contains(address));
-        for (run, _) in places {
-            self.report_sign(run, Sign::ClosedPort);
-        }
-    }
-
-    /// The error names only one of the addresses that the dial has tried.
-    fn find_closed_ports(&self, name: &NodeName, error: &OpenError) -> Vec<SocketAddr> {
         let (OpenError::ClosedPort(named), Some(endpoint)) = (error, self.endpoint.upgrade())
         else {
-            return Vec::new();
+            return;
         };
-        let dials = endpoint.path_report().unreached.into_iter();
-        let failures = dials
-            .filter(|dial| dial.name == *name)
-            .flat_map(|dial| dial.failures);
-        let others = failures.filter_map(|failure| match failure {
-            (Candidate::Direct(address), PathFailure::ClosedPort) => Some(address),
-            _ => None,
-        });
-        others.chain([*named]).collect()
+        let places = self.places.of_name(name);
+        // While a link exists, its own packets decide. A firewall may reject only new flows.
+        let is_linked = |link: &LinkStats| link.peer.name.member() == Some(name);
+        if places.is_empty() || endpoint.links().iter().any(is_linked) {
+            return;
+        }
+        // The error names only one of the addresses that the dial has tried.
+        let closed = find_closed_ports(endpoint.path_report(), name);
+        for (run, address) in places {
+            if address == *named || closed.contains(&address) {
+                self.report_sign(run, Sign::ClosedPort);
+            }
+        }
     }
 
     fn current_run(&self, member: NodeId) -> Option<Run> {
@@ -98,4 +92,16 @@ impl Driver {
             incarnation: announced.unwrap_or(claims.incarnation),
         })
     }
+}
+
+fn find_closed_ports(report: PathReport, name: &NodeName) -> Vec<SocketAddr> {
+    let dials = report.unreached.into_iter();
+    let failures = dials
+        .filter(|dial| dial.name == *name)
+        .flat_map(|dial| dial.failures);
+    let closed = failures.filter_map(|failure| match failure {
+        (Candidate::Direct(address), PathFailure::ClosedPort) => Some(address),
+        _ => None,
+    });
+    closed.collect()
 }

@@ -60,6 +60,12 @@ impl Node {
         }
     }
 
+    /// Outdates the vacancies of this node on all members, with a refutation.
+    pub fn announce_life(&mut self, now: Now) {
+        self.members.question_self(now.mono);
+        self.pump(now);
+    }
+
     /// A malformed report is no violation, because a node may forward it unread.
     pub(super) fn deliver_evidence(
         &mut self,
