@@ -424,7 +424,7 @@ leave() ->
 %% is reachable, `not_found' if the node is not a member.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
 forget(Node) ->
-    barrel_p2p_voters:forget(Node).
+    barrel_p2p_forget:forget(Node).
 
 %% @doc Returns the neighbours, with which this node exchanges gossip.
 -spec active_view() -> [node()].

@@ -73,7 +73,7 @@ may_discard() ->
     end.
 
 has_lost_its_cluster() ->
-    barrel_p2p_lifecycle:is_outside() andalso barrel_p2p_remembered:count() > 0.
+    barrel_p2p_lifecycle:is_outside() andalso not barrel_p2p_voters:is_alone().
 
 list_losses() ->
     case read_drain() of

@@ -48,7 +48,7 @@ member_fate(Node, Incarnation) ->
                 _ -> unreachable
             end;
         {error, not_found} ->
-            case lists:member(Node, barrel_p2p_remembered:all()) of
+            case barrel_p2p_voters:is_known(Node) of
                 true -> unreachable;
                 false -> dead
             end

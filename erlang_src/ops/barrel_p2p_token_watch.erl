@@ -75,7 +75,7 @@ handle_info(Message, State) ->
     {noreply, State}.
 
 maybe_end_refusal() ->
-    KnowsMembers = barrel_p2p_directory:size() + barrel_p2p_remembered:count() > 0,
+    KnowsMembers = barrel_p2p_directory:size() > 0 orelse not barrel_p2p_voters:is_alone(),
     case barrel_p2p_lifecycle:is_refused() andalso not KnowsMembers of
         true -> barrel_p2p_gossip:end_refusal();
         false -> ok

@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The other members that a majority counts: those of {@link barrel_p2p_directory}, and the <em>absent</em> ones.
-%%% Only <em>voters</em> count. Their names decide, because a node knows no more of a member that it has never reached.
+%%% @doc The names of the other members that match the key `voters': those of {@link barrel_p2p_directory}, and the
+%%% <em>absent</em> ones. The agreed voters are not copied here.
 %%%
 %%% A member is absent if the directory lacks it although it may still run: the gossip node has restarted and has not
-%%% reported it since, its {@type fate()} is `unknown', or only the agreed voters name it.
+%%% reported it since, or its {@type fate()} is `unknown'.
 %%%
 %%% The functions run in the caller. The {@link barrel_p2p_listeners} get `changed' after each change.
 -module(barrel_p2p_remembered).
@@ -13,7 +13,7 @@
 %% Reading
 -export([is_voter/1, count/0, all/0, absent/0]).
 %% Writing
--export([put/2, delete/1, handle_removal/2, mark_absent/0, add_absent/1, delete_absent/1]).
+-export([put/2, delete/1, handle_removal/2, mark_absent/0, delete_absent/0]).
 %% Internal
 -export([create_table/0]).
 
@@ -75,10 +75,10 @@ put(Node, Incarnation) ->
 delete(Node) ->
     notify(ets:delete(?TABLE, Node)).
 
-%% @doc Removes a member, unless the directory has it by now.
--spec delete_absent(node()) -> ok.
-delete_absent(Node) ->
-    Deleted = ets:select_delete(?TABLE, [{{Node, absent}, [], [true]}]),
+%% @doc Removes the absent members.
+-spec delete_absent() -> ok.
+delete_absent() ->
+    Deleted = ets:select_delete(?TABLE, [{{'_', absent}, [], [true]}]),
     notify(Deleted > 0).
 
 %% @doc Reports that a member is no longer in the directory.
@@ -93,11 +93,6 @@ handle_removal(Node, unknown) ->
 -spec mark_absent() -> ok.
 mark_absent() ->
     notify(ets:insert(?TABLE, [{Node, absent} || Node <- all()])).
-
-%% @doc Counts another node as absent, unless it is counted already or is no voter.
--spec add_absent(node()) -> ok.
-add_absent(Node) ->
-    notify(Node =/= node() andalso is_voter(Node) andalso ets:insert_new(?TABLE, {Node, absent})).
 
 %% @private The owner of the directory's table calls this.
 -spec create_table() -> ok.

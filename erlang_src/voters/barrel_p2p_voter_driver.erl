@@ -74,7 +74,7 @@ apply_event(Event, View, #driver{machine = Before} = Driver) ->
     Announcements = barrel_p2p_voter_announcements:publish(Complete, Driver#driver.announcements),
     Saved = save(Complete, Driver#driver{machine = Machine, announcements = Announcements}),
     Answered = lists:foldl(fun answer/2, Saved, [Effect || {answer, _, _, _, _} = Effect <- Effects]),
-    ok = update_absent(value(Saved), Complete),
+    ok = barrel_p2p_voter_names:remove_absent(value(Saved), Complete),
     case lists:member(set_timer, Effects) of
         true -> {set_timer, Answered};
         false -> {no_timer, Answered}
@@ -209,19 +209,3 @@ cancel_task(#driver{task = undefined}) ->
 cancel_task(#driver{task = {_Id, Task}}) ->
     true = exit(Task, kill),
     ok.
-
-%% A missing voter may run although the directory lacks it. Any other absent member has left, which a
-%% node knows when it has the directory of its cluster.
-update_absent(Value, #{members := Members} = View) ->
-    Missing = list_missing(Value, View),
-    lists:foreach(fun barrel_p2p_remembered:add_absent/1, Missing),
-    HasDirectory = map_size(Members) > 1 orelse Value =/= none,
-    case HasDirectory andalso barrel_p2p_lifecycle:can_start() andalso not barrel_p2p_lifecycle:is_outside() of
-        true -> lists:foreach(fun barrel_p2p_remembered:delete_absent/1, barrel_p2p_remembered:absent() -- Missing);
-        false -> ok
-    end.
-
-list_missing(none, _View) ->
-    [];
-list_missing(Value, View) ->
-    [binary_to_atom(Name) || {_Disk, Name} <- barrel_p2p_voter_member:missing(Value, View)].

@@ -47,14 +47,11 @@ run_round({Number, Keys}) ->
 %%% Internal
 %%%===================================================================
 
-%% A node without a majority keeps an unreachable member until this broadcast.
 forget({Node, Member}) ->
     ok = barrel_p2p_deaths:handle_sign(vacancy, barrel_p2p_deaths:to_run(Node, Member)),
     case barrel_p2p_join:forget(Node) of
         ok ->
-            ok = barrel_p2p_remembered:delete(Node),
-            Space = barrel_p2p_entries:space(leaders, <<>>),
-            _ = barrel_p2p_entries:broadcast(Space, ["forget ", atom_to_binary(Node)]),
+            _ = barrel_p2p_voter_names:remove_everywhere(atom_to_binary(Node)),
             ok;
         {error, _} ->
             ok

@@ -27,7 +27,7 @@ at_start() ->
 check() ->
     {check, #{
         refusals => count_refusals(),
-        known => [Node || {Node, _} <- barrel_p2p_directory:rows()] ++ barrel_p2p_remembered:absent(),
+        known => [Node || {Node, _} <- barrel_p2p_directory:rows()] ++ barrel_p2p_voters:lost(),
         missing => missing_members(),
         working => barrel_p2p_voter_roster:working(),
         contacts => barrel_p2p_contacts:names() -- barrel_p2p_directory:members()

@@ -10,8 +10,9 @@
 
 %% Reading
 -export([describe/0, count/0, standing/0, unreachable/0, absent/0, has_majority_without/1, check_stop/0]).
+-export([lost/0, is_known/1, is_alone/0]).
 %% Changing
--export([require/0, forget/1]).
+-export([require/0]).
 %% A departure
 -export([retirement/0, report_copy/1]).
 %% Internal
@@ -95,7 +96,34 @@ standing() ->
 -spec unreachable() -> [node()].
 unreachable() ->
     Listed = [Node || {Node, #{status := unreachable}} <- barrel_p2p_directory:rows()],
-    lists:usort(Listed ++ barrel_p2p_remembered:absent()).
+    lists:usort(Listed ++ lost()).
+
+%% @doc Returns the nodes that may still run although the directory lacks them: missing voters of the
+%% value, and the absent members of {@link barrel_p2p_remembered}.
+-spec lost() -> [node()].
+lost() ->
+    IsUnlisted = fun(Node) -> barrel_p2p_directory:lookup(Node) =:= {error, not_found} end,
+    lists:usort(lists:filter(IsUnlisted, list_missing_nodes()) ++ barrel_p2p_remembered:absent()).
+
+%% @doc Whether another node matches the key `voters', and is in the directory or {@link lost/0}.
+-spec is_known(node()) -> boolean().
+is_known(Node) ->
+    lists:member(Node, barrel_p2p_remembered:all()) orelse lists:member(Node, list_missing_nodes()).
+
+%% @doc Whether there is no such node.
+-spec is_alone() -> boolean().
+is_alone() ->
+    barrel_p2p_remembered:count() =:= 0 andalso list_missing_nodes() =:= [].
+
+list_missing_nodes() ->
+    case barrel_p2p_quorum:read_voters() of
+        #{value := Value, reachable := Reachable} ->
+            Missing = barrel_p2p_voter_value:missing(Reachable, Value),
+            Nodes = [binary_to_atom(Name) || {_Disk, Name} <- Missing],
+            [Node || Node <- Nodes, Node =/= node(), barrel_p2p_remembered:is_voter(Node)];
+        none ->
+            []
+    end.
 
 %% @doc Returns the voters whose disks this working node does not reach, and whether it lacks a majority
 %% without them.
@@ -129,9 +157,9 @@ has_majority_without(Nodes) ->
 %% `min_members' can then be at stake.
 -spec check_stop() -> ok | {needed_without, [node(), ...]}.
 check_stop() ->
-    Missing = lists:sort(barrel_p2p_voter_names:missing()),
+    Missing = lists:filter(fun barrel_p2p_remembered:is_voter/1, unreachable()),
     Departing = lists:filter(fun barrel_p2p_remembered:is_voter/1, barrel_p2p_voter_roster:departing() -- Missing),
-    Staying = length(barrel_p2p_voter_names:list()) - length(Missing) - 1 - length(Departing),
+    Staying = length(barrel_p2p_voter_names:reachable()) - 1 - length(Departing),
     IsAtStake = Missing =/= [] andalso barrel_p2p_remembered:is_voter(node()) andalso standing() =:= majority,
     case IsAtStake andalso is_too_few(Staying) of
         true -> {needed_without, Missing};
@@ -170,45 +198,6 @@ retirement() ->
 report_copy(Copy) ->
     barrel_p2p_voter_server:report_copy(Copy).
 
-%% @doc Like {@link barrel_p2p_join:forget/1}, and also for a voter that is not in the directory. If the
-%% reachable voters are no majority, they give that voter up without its consent.
--spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
-forget(Node) ->
-    Name = atom_to_binary(Node),
-    IsAbsent = lists:member(Node, barrel_p2p_remembered:absent()),
-    {_Need, AbsentDisks} = absent(),
-    IsStarting = barrel_p2p_lifecycle:majority_wait() =/= none,
-    case {barrel_p2p_join:forget(Node), lists:member(Name, AbsentDisks)} of
-        {ok, _} ->
-            forget_absent(Name);
-        {{error, not_found}, _} when IsAbsent, not IsStarting ->
-            forget_absent(Name);
-        %% a node with another disk may have the name by now
-        {{error, Reason}, true} when Reason =:= not_found; Reason =:= up ->
-            forget_absent(Name);
-        {Error, _} ->
-            Error
-    end.
-
-forget_absent(Name) ->
-    case barrel_p2p_voter_server:forget(Name) of
-        ok ->
-            ok = remove_name(Name),
-            broadcast_forget(Name);
-        {error, busy} ->
-            {error, busy}
-    end.
-
-broadcast_forget(Name) ->
-    case barrel_p2p_entries:broadcast(barrel_p2p_entries:space(leaders, <<>>), ["forget ", Name]) of
-        {error, busy} -> {error, busy};
-        _ -> ok
-    end.
-
-remove_name(Name) ->
-    Nodes = [Node || Node <- barrel_p2p_remembered:all(), atom_to_binary(Node) =:= Name],
-    lists:foreach(fun barrel_p2p_remembered:delete/1, Nodes -- barrel_p2p_directory:members()).
-
 %%%===================================================================
 %%% Internal
 %%%===================================================================
@@ -231,7 +220,7 @@ fate_of(Node, Unseen) ->
     end.
 
 %% Outside its cluster or in a minority, a node sees the records of running members expire. An expiry on
-%% another node arrives as a leave, so only the broadcast of `forget/1' removes such a member.
+%% another node arrives as a leave, so only the broadcast of a `forget' removes such a member.
 fate(_Node, up, _Unseen) ->
     gone;
 fate(Node, unreachable, Unseen) ->
@@ -245,7 +234,7 @@ fate(Node, unreachable, Unseen) ->
 %% @private Handles a broadcast in the space of the leaders. Does not block.
 -spec handle_broadcast(Body :: binary()) -> ok.
 handle_broadcast(<<"forget ", Name/binary>>) ->
-    remove_name(Name);
+    barrel_p2p_voter_names:remove(Name);
 handle_broadcast(<<"unrenewed">>) ->
     barrel_p2p_lifecycle:report({renewal, reported});
 handle_broadcast(_Unknown) ->

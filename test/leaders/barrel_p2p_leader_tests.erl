@@ -406,7 +406,8 @@ forgetting_no_member_needs_no_majority() ->
 members_that_are_no_voters_neither_count_nor_grant() ->
     end_silent_start(),
     _ = [put_member(Node, 1, Status) || {Node, Status} <- [{runner@a, up}, {runner@b, unreachable}, {runner@c, unreachable}]],
-    ok = barrel_p2p_remembered:add_absent(runner@d),
+    put_member(runner@d, 1, up),
+    ok = barrel_p2p_directory:delete(runner@d, unknown),
     add_participants([runner@a]),
     ?assertEqual({1, [node()]}, {barrel_p2p_voters:count(), barrel_p2p_voter_roster:grantors()}),
     {ok, follower} = barrel_p2p:lead(name, #{quorum => majority}),

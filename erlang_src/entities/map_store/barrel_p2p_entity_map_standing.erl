@@ -95,7 +95,7 @@ observe_founder(Spec) ->
 
 %% Without quorums, a node that restarts alone knows its former peers, but not as voters.
 observe_voters() ->
-    case barrel_p2p_remembered:count() =:= 0 andalso list_former_voters() of
+    case barrel_p2p_voters:is_alone() andalso list_former_voters() of
         [_] -> half;
         [_, _ | _] -> minority;
         _ -> barrel_p2p_voters:standing()

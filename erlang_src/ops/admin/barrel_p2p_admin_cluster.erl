@@ -41,50 +41,45 @@ leave([], _) ->
 
 %% A pin is a local file that an operator may have placed, so it is reported but not removed.
 -spec forget([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
-forget([#{unreachable := true} = Options], _) ->
-    Nodes = barrel_p2p_voters:unreachable(),
-    {Need, AbsentDisks} = barrel_p2p_voters:absent(),
-    Names = lists:usort(lists:map(fun erlang:atom_to_binary/1, Nodes) ++ AbsentDisks),
-    HasMajority = Need =:= spare andalso barrel_p2p_voters:has_majority_without(Nodes),
-    case Names =:= [] orelse HasMajority orelse is_map_key(force, Options) of
-        true ->
-            forget_each(Names, []);
-        false ->
-            {error, [
-                "this node reaches no majority, so the others may still run and lead: ", lists:join(", ", Names),
-                ". Make sure that they have stopped for good, then add --force"
-            ]}
-    end;
+forget([#{unreachable := true, force := _}], _) ->
+    forget_unreachable(force);
+forget([#{unreachable := true}], _) ->
+    forget_unreachable(majority);
 forget([Name], _) when not is_map(Name) ->
-    forget_member(Name);
+    Node = barrel_p2p_admin_text:node_of(Name),
+    case barrel_p2p:forget(Node) of
+        ok -> {ok, forgotten_row(Node)};
+        {error, Reason} -> {error, explain_forget(Name, Reason)}
+    end;
 forget(_Arguments, _) ->
     {error, "give either NODE, or --unreachable with or without --force"}.
 
-forget_each([], Rows) ->
-    {ok, lists:reverse(Rows)};
-forget_each([Name | Names], Rows) ->
-    case forget_member(Name) of
-        {ok, Row} -> forget_each(Names, [Row | Rows]);
-        {error, Why} -> {error, [Why | [io_lib:format("; ~b others were forgotten", [length(Rows)]) || Rows =/= []]]}
+forget_unreachable(Authority) ->
+    case barrel_p2p_forget:forget_unreachable(Authority) of
+        {ok, Nodes} ->
+            {ok, lists:map(fun forgotten_row/1, Nodes)};
+        {no_majority, Nodes} ->
+            {error, [
+                "this node reaches no majority, so the others may still run and lead: ",
+                lists:join(", ", lists:map(fun erlang:atom_to_binary/1, Nodes)),
+                ". Make sure that they have stopped for good, then add --force"
+            ]};
+        {error, Reason, Node, []} ->
+            {error, explain_forget(atom_to_binary(Node), Reason)};
+        {error, Reason, Node, Forgotten} ->
+            Others = io_lib:format("; ~b others were forgotten", [length(Forgotten)]),
+            {error, [explain_forget(atom_to_binary(Node), Reason), Others]}
     end.
 
-forget_member(Name) ->
-    Node = barrel_p2p_admin_text:node_of(Name),
-    case barrel_p2p:forget(Node) of
-        ok ->
-            Pinned =
-                case barrel_p2p_dist_keys:lookup_pin(Node) of
-                    {pinned, Key} -> barrel_p2p_admin_text:fingerprint(Key);
-                    not_pinned -> undefined
-                end,
-            {ok, #{forgotten => Node, pinned => Pinned}};
-        {error, up} ->
-            {error, [Name, " can be reached: stop it first, or run leave there"]};
-        {error, not_found} ->
-            {error, explain_unknown(Name, barrel_p2p_lifecycle:majority_wait())};
-        {error, Reason} ->
-            {error, io_lib:format("~ts was not forgotten: ~0tp", [Name, Reason])}
+forgotten_row(Node) ->
+    case barrel_p2p_dist_keys:lookup_pin(Node) of
+        {pinned, Key} -> #{forgotten => Node, pinned => barrel_p2p_admin_text:fingerprint(Key)};
+        not_pinned -> #{forgotten => Node, pinned => undefined}
     end.
+
+explain_forget(Name, up) -> [Name, " can be reached: stop it first, or run leave there"];
+explain_forget(Name, not_found) -> explain_unknown(Name, barrel_p2p_lifecycle:majority_wait());
+explain_forget(Name, Reason) -> io_lib:format("~ts was not forgotten: ~0tp", [Name, Reason]).
 
 explain_unknown(Name, none) ->
     [Name, " is not a member: the command members lists them"];

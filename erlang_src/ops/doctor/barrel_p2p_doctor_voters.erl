@@ -76,7 +76,7 @@ facts() ->
     Voters = barrel_p2p_node_state:voters(),
     Voters#{
         is_working => is_working(),
-        matching => length(barrel_p2p_voter_names:list() -- barrel_p2p_voter_names:missing()),
+        matching => length(barrel_p2p_voter_names:reachable()),
         ended => [atom_to_binary(Node) || {Node, _, _} <- barrel_p2p_deaths:of_unreachable()],
         min_members => barrel_p2p_mode:min_members()
     }.
