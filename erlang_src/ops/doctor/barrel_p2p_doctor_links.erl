@@ -20,9 +20,15 @@
 -spec facts() -> facts().
 facts() ->
     case barrel_p2p_endpoint:info() of
-        #{recent_losses := Losses} -> without_ended_refusals(Losses, barrel_p2p_token:status());
-        {error, closed} -> []
+        #{recent_losses := Losses} ->
+            without_ended_refusals(without_replaced(Losses), barrel_p2p_token:status());
+        {error, closed} ->
+            []
     end.
+
+without_replaced(Losses) ->
+    Replaced = lists:map(fun erlang:atom_to_binary/1, barrel_p2p_replaced:list()),
+    [Loss || {Peer, _, _, _} = Loss <- Losses, not lists:member(Peer, Replaced)].
 
 %% After a renewal, their remedy would be to renew the token.
 without_ended_refusals(Losses, #{state := valid, refused_as := undefined}) ->
