@@ -25,7 +25,7 @@
 
 -spec kinds() -> [atom()].
 kinds() ->
-    [killed_deploy, blue_green, scale_to_one, starting_successor, failed_blue_green, stop_of_all] ++
+    [killed_deploy, blue_green, scale_to_one, starting_successor, failed_blue_green, killed_stop_of_all] ++
         [killed_pods, undrained_blue_green, scale_to_zero, starting_pod, crashed_newcomers].
 
 -spec needs(atom()) -> [history_cluster:need()].
@@ -34,7 +34,7 @@ needs(Kind) ->
 
 list_special_needs(Kind) when Kind =:= killed_pods; Kind =:= starting_pod -> [pods, no_raft];
 list_special_needs(starting_successor) -> [small, volumes, no_raft];
-list_special_needs(stop_of_all) -> [few_nodes, peers, volumes];
+list_special_needs(killed_stop_of_all) -> [few_nodes, peers, volumes];
 list_special_needs(scale_to_zero) -> [few_nodes, peers, volumes, no_raft];
 list_special_needs(scale_to_one) -> [few_nodes, peers, no_raft];
 list_special_needs(_Kind) -> [small, no_raft].
@@ -60,14 +60,15 @@ steps(Kind, #scene{old = Old, new = New} = Scene) when Kind =:= killed_deploy; K
 steps(blue_green, #scene{old = Old, new = New} = Scene) ->
     Switch = [bring_up(New), burst(Old), {drain, Old}, switch_off(Old)],
     [Switch, observe(New, Scene), {heal, []}, return(New, Scene)];
-%% The new nodes end while the old ones are drained.
+%% The new nodes crash while the old ones are drained.
 steps(failed_blue_green, #scene{old = Old, new = New} = Scene) ->
-    Failure = pick([{kill, New}, {kill, New}, {stop, New}, stop_and_kill(New)]),
     Return = [{wait, [pick([0.05, 2, 16])]}, {undrain, Old}],
-    [bring_up(New), {drain, Old}, begin_jobs(New), Failure, Return, observe(Old, Scene), {retire, New}];
+    [bring_up(New), {drain, Old}, begin_jobs(New), {kill, New}, Return, observe(Old, Scene), {retire, New}];
+%% The new nodes are told to go before or after the old ones work again.
 steps(undrained_blue_green, #scene{old = Old, new = New} = Scene) ->
     Return = [{wait, [pick([0.05, 5])]}, {undrain, Old}, {wait, [pick([0.05, 5])]}],
-    [bring_up(New), {drain, Old}, Return, depart(New), observe(Old, Scene), {retire, New}];
+    Undo = pick([[Return, depart(New)], [pick([{stop, New}, stop_and_kill(New)]), Return]]),
+    [bring_up(New), {drain, Old}, Undo, observe(Old, Scene), {retire, New}];
 %% The old nodes are told to go as soon as one of them has the new one as a member.
 steps(Kind, #scene{old = Old, new = [Next | _]} = Scene) when
     Kind =:= starting_successor; Kind =:= starting_pod
@@ -87,11 +88,10 @@ steps(scale_to_zero, #scene{old = Old} = Scene) ->
     Down = [scale_down(Others), observe([Last], Scene), {stop, [Last]}],
     [Down, pick([[], {wipe, Others}]), {start, Others}, {wait, [26]}, {doctor, []}];
 %% Any host may return last, but within the minute for which the others wait.
-steps(stop_of_all, #scene{old = Old}) ->
+steps(killed_stop_of_all, #scene{old = Old}) ->
     [Last | Others] = shuffle(Old),
-    Stop = pick([[begin_jobs(Old), burst(Old), {stop, Old}], [begin_jobs(Old), stop_and_kill(Old)]]),
     Start = [{start, Others}, {wait, [pick([0.05, 5, 20])]}, {rush, Others}, {wait, [1]}, {start, [Last]}],
-    [Stop, {skip, [pick([1, 900])]}, Start].
+    [begin_jobs(Old), stop_and_kill(Old), {skip, [pick([1, 900])]}, Start].
 
 %%%===================================================================
 %%% The ways to go
