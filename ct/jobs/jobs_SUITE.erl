@@ -144,6 +144,8 @@ list_nodes(Wanted, Journal) ->
 a_drain_lists_a_majority_only_if_a_stop_would_end_it(Config) ->
     [A, B, C] = ?config(nodes, Config),
     Drain = fun() ->
+        {ok, _} = barrel_p2p:drain(#{timeout => 0}),
+        ok = barrel_p2p_departure:await_retirement(infinity),
         {ok, Open} = barrel_p2p:drain(#{timeout => 0}),
         ok = barrel_p2p:undrain(),
         maps:with([quorum], Open)

@@ -26,8 +26,9 @@
 %% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
 -type copies() :: #{maps => [barrel_p2p_map:name(), ...], last_copies => [barrel_p2p_map:name(), ...]}.
 
-%% The last answer of `barrel_p2p_voters:retirement/0', and when the wait for another one ends.
--type retirement_wait() :: {barrel_p2p_voter_policy:retirement(), barrel_p2p_time:deadline()} | none.
+%% The last state of the retirement and of the successors' maps, and when the wait for another one ends.
+-type retirement_wait() ::
+    {{barrel_p2p_voter_policy:retirement(), Marks :: list()}, barrel_p2p_time:deadline()} | none.
 
 %% How long a stop or a leave waits beyond the time that the children may need to stop, and for the next
 %% step of its retirement.
@@ -152,16 +153,31 @@ await_retirement(Before, Deadline) ->
 
 check_retirement(Before) ->
     Retirement = barrel_p2p_voters:retirement(),
+    Progress = {Retirement, read_successor_marks(Retirement)},
     Patience =
         case Before of
-            {Retirement, Until} -> Until;
+            {Progress, Until} -> Until;
             _ -> barrel_p2p_time:deadline(?EXTRA_MS)
         end,
     IsAwaited = barrel_p2p_lifecycle:departure() =/= none andalso may_progress(Retirement),
     case IsAwaited andalso barrel_p2p_time:time_left(Patience) > 0 of
-        true -> {again, {Retirement, Patience}};
-        false -> {done, {Retirement, Patience}}
+        true -> {again, {Progress, Patience}};
+        false -> {done, {Progress, Patience}}
     end.
+
+%% If all nodes that stay are still starting, the voters wait while those fetch the maps. That can take
+%% minutes, and shows only in their marks.
+read_successor_marks({pending, _Progress}) ->
+    Staying = barrel_p2p_directory:members() -- barrel_p2p_voter_roster:departing(),
+    case Staying -- barrel_p2p_voter_roster:working() of
+        Staying ->
+            Replies = barrel_p2p_remote:multicall(Staying, barrel_p2p_map_mark, new, [], ?OVERDUE_MS),
+            [Mark || {ok, Mark} <- Replies];
+        _Starting ->
+            []
+    end;
+read_successor_marks(_Retirement) ->
+    [].
 
 may_progress({pending, _Progress}) ->
     true;
@@ -213,7 +229,7 @@ finish_work() ->
     #{job_ms := JobMs} = barrel_p2p_reminder_server:counts(),
     Deadline = add_ms(barrel_p2p_time:now_ms() + ?EXTRA_MS, max(JobMs, barrel_p2p_ownership:stop_ms())),
     ok = hand_over(barrel_p2p_directory:members(), Deadline, 0),
-    {Retirement, _Patience} = await_retirement(Wait, barrel_p2p_time:deadline(?EXTRA_MS)),
+    {{Retirement, _Marks}, _Patience} = await_retirement(Wait, barrel_p2p_time:deadline(?EXTRA_MS)),
     ok = log_needed_voter(Retirement),
     barrel_p2p_stream_delivery:finish(min(Deadline, barrel_p2p_time:deadline(?EXTRA_MS))).
 
