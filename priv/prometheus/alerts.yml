@@ -16,7 +16,8 @@ groups:
       - alert: BarrelP2PMemberUnreachable
         expr: >-
           barrel_p2p_members{status="unreachable"} > 0
-          unless barrel_p2p_members{status="unreachable"} <= ignoring (status) barrel_p2p_replaced_members
+          unless ignoring (status)
+          (barrel_p2p_members{status="unreachable"} <= ignoring (status) barrel_p2p_replaced_members)
         for: 10m
         labels: {severity: warning}
         annotations:
