@@ -4,7 +4,7 @@
 %%% @doc Decides whether a node goes on without the consent of the voters, and without an operator. Pure.
 %%%
 %%% <b>Invariant: no node forces while a VM may run that could have a quorum.</b> So there must be
-%%% evidence for the end of each missing voter, and of each other member that could vote.
+%%% evidence for the end of each missing voter, and of each other member that may know the value.
 %%%
 %%% That is not enough, because voters that have crashed usually return with data that the others lack.
 %%% A force also needs one of these causes:
@@ -20,7 +20,7 @@
 -module(barrel_p2p_voter_force).
 
 %% API
--export([decide/2]).
+-export([decide/2, has_ended/2]).
 
 -export_type([cause/0]).
 
@@ -72,6 +72,8 @@ has_evidence(Missing, #{silent := Silent, seen := Seen} = View) ->
     Stopping = [Name || #{name := Name, departure := stop} <- maps:values(Seen)],
     Silent -- Stopping =:= [] andalso lists:all(fun(Voter) -> has_ended(Voter, View) end, Missing).
 
+%% @doc Whether there is evidence that the VM of a missing voter has ended.
+-spec has_ended(barrel_p2p_voter_value:voter(), view()) -> boolean().
 has_ended({Disk, _Name}, #{seen := Seen, ended := Ended, listed := Listed} = View) ->
     case Seen of
         #{Disk := #{name := Name, incarnation := Incarnation, departure := Departure}} ->

@@ -124,6 +124,8 @@
     %% the value in the announcement of this node
     published = none :: value() | none,
     seen = #{} :: barrel_p2p_voter_memory:seen(),
+    %% the members that have been silent since before the value, and so do not know it
+    outsiders = [] :: [name()],
     has_drained = false :: boolean(),
     %% at the last check
     had_quorum = false :: boolean()
@@ -156,27 +158,36 @@ new_disk(Unique) ->
 
 %% @doc Applies an event. The machine itself supplies what it knows of the own member of the view.
 -spec handle_event(event(), view(), machine()) -> {[effect()], machine()}.
-handle_event(check, View, Machine) ->
+handle_event(Event, #{silent := Silent} = View, Before) ->
+    {Effects, After} = apply_event(Event, View, Before),
+    {Effects, After#machine{outsiders = list_outsiders(Silent, Before, After)}}.
+
+list_outsiders(Silent, #machine{stored = #{value := Same}} = Before, #machine{stored = #{value := Same}}) ->
+    [Name || Name <- Before#machine.outsiders, lists:member(Name, Silent)];
+list_outsiders(Silent, _Before, _After) ->
+    Silent.
+
+apply_event(check, View, Machine) ->
     run([fun observe/2, fun check_change/2, fun begin_change/2, fun publish/2], View, Machine);
-handle_event(tick, View, Machine) ->
+apply_event(tick, View, Machine) ->
     Steps = [fun observe/2, fun check_change/2, fun repeat_step/2, fun begin_change/2],
     run(Steps ++ [fun publish_if_unknown/2, fun publish/2], View, Machine);
-handle_event({message, From, Message}, View, Before) ->
+apply_event({message, From, Message}, View, Before) ->
     {Effects, After} = handle_message(From, Message, View, Before),
     case is_changing(After) orelse After =:= Before of
         true -> {Effects, After};
         false -> then_check(Effects, View, After)
     end;
-handle_event(restarted, View, #machine{stored = #{awaited := Before} = Stored} = Machine) ->
+apply_event(restarted, View, #machine{stored = #{awaited := Before} = Stored} = Machine) ->
     Awaited = barrel_p2p_voter_memory:keep_present(complete_view(View, Machine), Before),
     Begun = Machine#machine{stored = Stored#{awaited := Awaited}},
     {Effects, Forced} = force_without_quorum(restarted, own_set(View, Begun), View, Begun),
     then_check(Effects, View, Forced);
-handle_event({forget, Name}, View, Machine) ->
+apply_event({forget, Name}, View, Machine) ->
     {Effects, Forced} = forget(Name, complete_view(View, Machine), Machine),
     then_check(Effects, View, Forced);
-handle_event(lost_data, View, Machine) ->
-    handle_event(check, View, replace_disk(Machine)).
+apply_event(lost_data, View, Machine) ->
+    apply_event(check, View, replace_disk(Machine)).
 
 %% @doc Returns what the disk must have.
 -spec stored(machine()) -> stored().
@@ -208,7 +219,12 @@ complete_view(#{name := Name, members := Members} = View, #machine{stored = Stor
         stuck_at => find_stuck_id(Value, Identified),
         published => Machine#machine.published
     },
-    View#{members := Members#{Name := Own}, seen => Machine#machine.seen, awaited => Awaited}.
+    View#{
+        members := Members#{Name := Own},
+        silent := map_get(silent, View) -- Machine#machine.outsiders,
+        seen => Machine#machine.seen,
+        awaited => Awaited
+    }.
 
 %% @doc Returns how far this node is with giving up its vote, if it departs.
 -spec check_retirement(view(), machine()) -> barrel_p2p_voter_policy:retirement().
@@ -244,7 +260,7 @@ run(Steps, View, Machine) ->
     lists:foldl(Run, {[], Machine}, Steps).
 
 then_check(Earlier, View, Machine) ->
-    {Effects, Checked} = handle_event(check, View, Machine),
+    {Effects, Checked} = apply_event(check, View, Machine),
     {Earlier ++ Effects, Checked}.
 
 %%%===================================================================

@@ -63,7 +63,8 @@
     listed := [name()],
     %% the runs for whose end there is evidence
     ended := [{name(), Incarnation :: non_neg_integer()}],
-    %% the unreachable members that may vote, and for whose end there is none
+    %% The unreachable members that may vote, and for whose end there is none. The machine leaves out
+    %% those that were unreachable before its value.
     silent := [name()],
     %% the machine adds these
     seen => barrel_p2p_voter_memory:seen(),

@@ -53,7 +53,9 @@ may_begin(Voters, Set, #{new := Current} = Value, View) ->
 
 %% The older of two voters would go on alone after each netsplit, with the only copy of its writes.
 may_drop_half([Younger], View) ->
-    barrel_p2p_voter_member:has_departed(Younger, View);
+    #{has_drained := HasDrained} = barrel_p2p_voter_member:own(View),
+    barrel_p2p_voter_member:has_departed(Younger, View) orelse
+        (HasDrained andalso barrel_p2p_voter_force:has_ended(Younger, View));
 %% The previous release could force on the other side.
 may_drop_half(Half, #{seen := Seen}) ->
     NeedsEvidence = fun({Disk, _Name}) ->
@@ -78,18 +80,22 @@ is_outdated(Set, #{members := Members} = View) ->
     end,
     Longest =:= stop orelse lists:any(Goes, Set).
 
-%% @doc Returns the node that proposes changes: the oldest working one that is to stay. While those
-%% still start, it is one that departs.
+%% @doc Returns the node that proposes changes: the oldest working one that is to stay, or else one
+%% that has fetched. Those of the previous release do not propose yet, so one that departs then does.
 -spec find_coordinator(value(), view()) -> {ok, name()} | error.
 find_coordinator(#{new := Set}, #{members := Members} = View) ->
     Fit = list_fit(View),
     Staying = [Name || {_Disk, Name} <- list_kept(Set, Fit) ++ list_newcomers(Set, Fit)],
     All = [Name || {Name, _Member} <- barrel_p2p_voter_member:list_matching(View)],
     IsWorking = fun(Name) -> barrel_p2p_voter_member:is_working(map_get(Name, Members)) end,
-    case lists:search(IsWorking, Staying ++ All) of
-        {value, Oldest} -> {ok, Oldest};
-        false -> error
+    Fetched = [Name || Name <- Staying, is_fetched(map_get(Name, Members))],
+    case lists:filter(IsWorking, Staying) ++ Fetched ++ lists:filter(IsWorking, All) of
+        [Oldest | _] -> {ok, Oldest};
+        [] -> error
     end.
+
+is_fetched(#{phase := Phase, release := Release}) ->
+    Phase =:= fetched andalso Release =:= this.
 
 %%%===================================================================
 %%% This node
@@ -128,7 +134,7 @@ list_successors(View) ->
 check_successors([], Value, View) ->
     HasDeparted = fun(Voter) -> barrel_p2p_voter_member:has_departed(Voter, View) end,
     IsLast =
-        not barrel_p2p_voter_member:is_stuck(Value, View) orelse
+        barrel_p2p_voter_member:has_quorum(Value, View) orelse
             lists:all(HasDeparted, barrel_p2p_voter_member:missing(Value, View)),
     case IsLast of
         true -> last;

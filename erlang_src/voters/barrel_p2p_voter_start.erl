@@ -17,7 +17,8 @@
 %%%                                 +---------------------------------------------> begins
 %%% </pre>
 %%%
-%%% Each step returns to `waiting' when its sources are gone.
+%%% Each step returns to `waiting' when its sources are gone. But a node that has the data of sponsors
+%%% which have departed begins, because they will not return.
 -module(barrel_p2p_voter_start).
 
 %% API
@@ -76,6 +77,8 @@ new() ->
 -spec handle_event(Now :: integer(), event(), facts(), start()) -> {[effect()], start()}.
 handle_event(Now, force, Facts, Start) ->
     handle_event(Now, check, Facts, Start#start{rule = overridden});
+handle_event(_Now, {fetch_failed, Plan}, _Facts, #start{step = {confirmed, Plan}} = Start) ->
+    {[], Start#start{step = {fetched, Plan}}};
 handle_event(_Now, {fetch_failed, Plan}, _Facts, #start{step = {_Step, Plan}} = Start) ->
     {[], Start#start{step = failed}};
 handle_event(Now, Event, Facts, Before) ->
@@ -83,10 +86,15 @@ handle_event(Now, Event, Facts, Before) ->
     case {decide(Now, Facts, Start), Start#start.step} of
         {{fetch, Plan}, {Step, Plan}} ->
             follow_plan(Step, Event, Plan, Facts, Start);
+        %% the node keeps what it has fetched when some of its sponsors go
+        {{fetch, {sponsored, _Fewer} = Plan}, {Step, {sponsored, _Sponsors}}} when Step =/= fetching ->
+            follow_plan(fetched, check, Plan, Facts, Start#start{step = {fetched, Plan}});
         {{fetch, {_How, Sources} = Plan}, _} ->
             {[{wait, {fetching, lists:sort(maps:keys(Sources))}}, {fetch, Plan}], Start#start{step = {fetching, Plan}}};
         {{wait, Wait}, _} ->
-            {[{wait, Wait}], Start#start{step = waiting}}
+            {[{wait, Wait}], Start#start{step = waiting}};
+        {succeed, _} ->
+            {[{begin_work, sponsored}], new()}
     end.
 
 %% @doc Returns the phase that the node announces.
@@ -131,20 +139,18 @@ note_quorum(Now, Facts, #start{quorum_since = Since} = Start) ->
 %%%===================================================================
 
 decide(Now, #{view := View} = Facts, Start) ->
-    Working = select_sponsors(View),
-    case map_size(Working) of
-        0 -> decide_first(Now, Facts, Start);
-        _ -> {fetch, choose_sponsors(Working, Start#start.step)}
+    Working = select_voters([working], View),
+    case {map_size(Working), succeeds_sponsors(Start#start.step, View)} of
+        {0, true} -> succeed;
+        {0, false} -> decide_first(Now, Facts, Start);
+        {_, _} -> {fetch, choose_sponsors(Working, Start#start.step)}
     end.
 
-%% A node that stops may end during the fetch.
-select_sponsors(#{members := Members} = View) ->
-    Working = select_voters([working], View),
-    Stays = fun(Name, _Incarnation) -> map_get(departure, map_get(Name, Members)) =/= stop end,
-    case maps:filter(Stays, Working) of
-        Staying when map_size(Staying) > 0 -> Staying;
-        _None -> Working
-    end.
+succeeds_sponsors({Step, {sponsored, Sponsors}}, #{seen := Seen}) when Step =/= fetching ->
+    Departed = [Name || #{name := Name, departure := Departure} <- maps:values(Seen), Departure =/= none],
+    maps:keys(Sponsors) -- Departed =:= [];
+succeeds_sponsors(_Step, _View) ->
+    false.
 
 %% Further nodes begin to work during a fetch, and must not restart it.
 choose_sponsors(Working, {_Step, {sponsored, Sponsors} = Plan}) ->

@@ -7,7 +7,7 @@
 %%% Beside the changes, the hosts take leases, and write and read records, each with a quorum. A record
 %%% moves only with the duties of a change. The world raises an error when, within one lineage,
 %%% two values have one number, two leases overlap, or a read or a cold start misses a record. The leases
-%%% of two lineages may overlap only after an operator's force, a lost or copied disk, or a cold start
+%%% of two lineages may overlap only after an operator's force, a lost or copied disk, or the return
 %%% of voters that a retired node has given up.
 %%%
 %%% The <em>data</em> of a host is a set of writes without a quorum. It moves by a fetch, with the duties, and
@@ -579,12 +579,9 @@ perform_start({fetch, Plan}, _Round, Id, World) ->
 perform_start({begin_work, sponsored}, Round, Id, World) ->
     update_lifecycle(Id, {majority, Round, reached}, World);
 perform_start({begin_work, first}, Round, Id, Before) ->
-    World = allow_rivals(count({forced, retired}, Before), apply_event(Id, restarted, Before)),
+    World = apply_event(Id, restarted, Before),
     ok = check_cold_start(value(Id, World), Id, World),
     update_lifecycle(Id, {majority, Round, reached}, add_count(cold_start, World)).
-
-allow_rivals(0, World) -> World;
-allow_rivals(_Forces, World) -> World#world{rivals = possible}.
 
 fetch({How, Sources} = Plan, Id, World) ->
     Reached = [to_id(Name) || {Name, Run} <- maps:to_list(Sources), reaches_run(Id, to_id(Name), Run, World)],
@@ -635,7 +632,11 @@ update_lifecycle(Id, Event, #world{now = Now} = Before) ->
     lists:foldl(fun(Effect, Acc) -> perform_lifecycle(Effect, Id, Acc) end, World, Effects).
 
 note_begin(Id, #world{begun = Begun} = World) ->
-    World#world{begun = [{Id, data(Id, World)} | Begun]}.
+    Noted = World#world{begun = [{Id, data(Id, World)} | Begun]},
+    case count({forced, retired}, World) of
+        0 -> Noted;
+        _ -> Noted#world{rivals = possible}
+    end.
 
 perform_lifecycle(changed, Id, Before) ->
     World = schedule_own(0, Id, check, Before),
@@ -653,9 +654,10 @@ perform_lifecycle(interrupted, _Id, World) ->
 read_lifecycle(Function, Id, World) ->
     barrel_p2p_lifecycle_machine:Function((vm(Id, World))#vm.lifecycle).
 
-%% Adds these writes, and syncs a host with the working ones that it reaches.
+%% Adds these writes, and syncs a host with those that it reaches and that work or have fetched.
 share_data(Writes, Id, World) ->
-    Ids = [Id | [Other || Other <- working(World), is_connected(Id, Other, World)]],
+    Fetched = [Other || Other <- hosts(World), is_running(Other, World), phase(Other, World) =:= fetched],
+    Ids = [Id | [Other || Other <- Fetched ++ working(World), is_connected(Id, Other, World)]],
     All = ordsets:union([Writes | [data(Other, World) || Other <- Ids]]),
     lists:foldl(fun(Other, Acc) -> add_data(All, Other, Acc) end, World, Ids).
 

@@ -56,7 +56,9 @@ the_last_voter_gives_its_vote_to_one_drained_node_test() ->
 
 a_minority_cannot_retire_test() ->
     World = play([{cut, [3]}, {drain, [3]}], cluster()),
-    ?assertEqual({stuck, [<<"n1@host">>, <<"n2@host">>]}, retirement(3, World)).
+    ?assertEqual({stuck, [<<"n1@host">>, <<"n2@host">>]}, retirement(3, World)),
+    Half = play([{stop, [3]}, {cut, [1]}, {drain, [1, 2]}], cluster()),
+    ?assertMatch([{stuck, [_]}, {stuck, [_]}], [retirement(Id, Half) || Id <- [1, 2]]).
 
 %%%===================================================================
 %%% Blue and green
@@ -73,6 +75,10 @@ retired_nodes_take_over_from_voters_that_have_ended_test() ->
     ?assertEqual(?BLUE, lists:sort(voters(1, play([{undrain, ?BLUE}], Failed)))),
     Undrained = play([{undrain, ?BLUE}], act_on(kill, ?GREEN, Switched)),
     ?assertEqual(?BLUE, lists:sort(voters(1, Undrained))).
+
+a_node_that_was_switched_off_in_an_earlier_deploy_prevents_no_force_test() ->
+    Earlier = play([{start, [4]}, {drain, ?BLUE}, {power_off, ?BLUE}], cluster()),
+    ?assertEqual([4], voters(4, play([{start, [5]}, {drain, [4]}, {kill, [5]}], Earlier))).
 
 retired_nodes_do_not_take_over_from_silent_voters_test() ->
     Switched = play([{start, ?GREEN}, {drain, ?BLUE}], cluster()),
@@ -135,8 +141,10 @@ depart(kill, Going, _New, World) ->
 depart(drain, Going, _New, World) ->
     in_turn(power_off, Going, run(?SETTLE_MS, in_turn(drain, Going, World)));
 depart(fail, Going, New, World) ->
-    Drained = run(pick([100, 2000, ?SETTLE_MS]), in_turn(drain, Going, run(?SETTLE_MS, World))),
-    in_turn(undrain, Going, run(pick([0, ?SETTLE_MS]), in_turn(pick([kill, stop]), New, Drained))).
+    %% an undrain before the retirement would leave only a crash of voters
+    {DrainedMs, FailedMs} = pick([{100, ?SETTLE_MS}, {2000, ?SETTLE_MS}, {?SETTLE_MS, 0}]),
+    Drained = run(DrainedMs, in_turn(drain, Going, run(?SETTLE_MS, World))),
+    in_turn(undrain, Going, run(FailedMs, in_turn(pick([kill, stop]), New, Drained))).
 
 %% Each node writes until its end, and they return in any order within a minute.
 check_stop_of_all(Seed) ->

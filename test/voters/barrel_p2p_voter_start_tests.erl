@@ -49,6 +49,13 @@ a_node_that_loses_its_sponsor_waits_for_that_disk_test() ->
     Steps = [{check, facts(settled([a]), [{b, joining}, {a, working}])}, {{fetched, Plan}, Alone}],
     ?assertEqual([{wait, {voters, [name(a)]}}], lists:last(play(Steps))).
 
+a_node_that_has_fetched_succeeds_the_sponsors_that_have_stopped_test() ->
+    Stopping = facts(settled([a]), [{b, joining}, {a, #{departure => stop}}]),
+    Alone = Stopping#{view := voter_samples:lose([a], ended, map_get(view, Stopping))},
+    Fetched = {{fetched, {sponsored, #{name(a) => 1}}}, Stopping},
+    ?assertEqual([{begin_work, sponsored}], lists:last(play([{check, Stopping}, Fetched, {check, Alone}]))),
+    ?assertEqual([{wait, {voters, [name(a)]}}], lists:last(play([{check, Stopping}, {check, Alone}]))).
+
 %% Each change of the phase is a broadcast, and causes the next check.
 a_failed_fetch_is_repeated_in_the_same_phase_test() ->
     Facts = facts(settled([a]), [{b, joining}, {a, working}]),
