@@ -18,6 +18,7 @@
     only_a_stop_of_the_node_costs_its_vote/1,
     drained_nodes_can_be_switched_off/1,
     stopping_nodes_wait_for_a_successor_that_still_starts/1,
+    a_node_that_cannot_retire_says_so/1,
     a_stop_of_all_nodes_loses_nothing/1
 ]).
 %% On the nodes
@@ -35,6 +36,7 @@ all() ->
         only_a_stop_of_the_node_costs_its_vote,
         drained_nodes_can_be_switched_off,
         stopping_nodes_wait_for_a_successor_that_still_starts,
+        a_node_that_cannot_retire_says_so,
         a_stop_of_all_nodes_loses_nothing
     ].
 
@@ -133,6 +135,17 @@ stopping_nodes_wait_for_a_successor_that_still_starts(Config) ->
     lists:foreach(fun(Node) -> cluster:await_exit(Node, ?WAIT_MS) end, Old),
     ?assertEqual({1, D}, next_ticket(D)),
     assert_works(Config, D, [tea]).
+
+a_node_that_cannot_retire_says_so(Config) ->
+    [A | Lost] = start_all(Config, [a, b, c], [tickets]),
+    cut_power(Lost),
+    cluster:await_equal(A, {barrel_p2p_voters, unreachable, []}, Lost, ?WAIT_MS),
+    {ok, #{quorum := Missing}} = cluster:call(A, barrel_p2p, drain, [#{timeout => 1000}]),
+    ?assertEqual(Lost, Missing),
+    majority_nodes:tool(Config, A, ["drain", "--timeout", "1"], 1, "quorum .* b@.*barrel_p2p forget"),
+    ok = cluster:call(A, application, stop, [shop]),
+    ok = cluster:call(A, application, stop, [barrel_p2p]),
+    _ = cluster:await_log(A, cluster:has_text(["goes while it is a voter"]), ?WAIT_MS).
 
 %% The jobs end after their nodes have got the signal, or are killed with them.
 a_stop_of_all_nodes_loses_nothing(Config) ->
