@@ -99,7 +99,7 @@ await_retirement(Deadline) ->
     ok.
 
 %% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node
-%% has now, or until `MayGiveUp' returns `true' for the open maps. Then tells the voters whether a
+%% has now, or until `MayGiveUp' returns `true' for the open maps. Then reports to the voters whether a
 %% cold start can do without this disk, which needs the work to be `finished'.
 -spec make_last_copy(finished | unfinished, barrel_p2p_time:deadline(), MayGiveUp) -> copies() when
     MayGiveUp :: fun(([barrel_p2p_map:name()]) -> boolean()).

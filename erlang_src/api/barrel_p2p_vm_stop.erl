@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tells {@link barrel_p2p_departure} that the VM is going to stop. The applications that use this
+%%% @doc Notifies {@link barrel_p2p_departure} that the VM is going to stop. The applications that use this
 %%% library stop before it, and may take longer than the platform waits.
 %%%
 %%% <ul>

@@ -15,12 +15,12 @@
 %%% <dt>`departed'</dt><dd>Those without an heir were killed before they could retire.</dd>
 %%% <dt>`younger_of_two'</dt><dd>A newcomer can replace one of two voters. The other one has taken part
 %%% in each quorum.</dd>
-%%% <dt>`retired'</dt><dd>A node that has drained still runs, as after a failed blue/green deploy.</dd>
+%%% <dt>`retired'</dt><dd>A node that has retired in a drain still runs, as after a failed blue/green deploy.</dd>
 %%% </dl>
 -module(barrel_p2p_voter_force).
 
 %% API
--export([decide/2, has_ended/2]).
+-export([decide/2]).
 
 -export_type([cause/0]).
 
@@ -56,9 +56,9 @@ find_forcer(Value, View) ->
         Departure =/= stop
     ],
     ByAge = [Name || {Key, _} <- Voters, {Name, #{disk := Disk}} <- Able, Disk =:= Key],
-    Drained = [Name || {Name, #{has_drained := true}} <- Able],
+    Retired = [Name || {Name, #{has_retired := true}} <- Able],
     Others = [Name || {Name, _Member} <- Able],
-    case ByAge ++ Drained ++ Others of
+    case ByAge ++ Retired ++ Others of
         [First | _] -> {ok, First};
         [] -> error
     end.
@@ -72,8 +72,6 @@ has_evidence(Missing, #{silent := Silent, seen := Seen} = View) ->
     Stopping = [Name || #{name := Name, departure := stop} <- maps:values(Seen)],
     Silent -- Stopping =:= [] andalso lists:all(fun(Voter) -> has_ended(Voter, View) end, Missing).
 
-%% @doc Whether there is evidence that the VM of a missing voter has ended.
--spec has_ended(barrel_p2p_voter_value:voter(), view()) -> boolean().
 has_ended({Disk, _Name}, #{seen := Seen, ended := Ended, listed := Listed} = View) ->
     case Seen of
         #{Disk := #{name := Name, incarnation := Incarnation, departure := Departure}} ->
@@ -95,7 +93,7 @@ find_cause(Missing, Value, #{members := Members} = View) ->
         {heirs, WithoutHeir =:= []},
         {younger_of_two, replaces_one_of_two(Value, View)},
         {departed, lists:all(HasDeparted, WithoutHeir)},
-        {retired, lists:any(fun(#{has_drained := Has}) -> Has end, maps:values(Members))}
+        {retired, lists:any(fun(#{has_retired := Has}) -> Has end, maps:values(Members))}
     ],
     case lists:keyfind(true, 2, Causes) of
         {Cause, true} -> {force, Cause};

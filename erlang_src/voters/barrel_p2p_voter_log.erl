@@ -19,7 +19,7 @@ report_force(Cause, Without) ->
 explain(younger_of_two) -> <<"one of two voters has ended, and a new node replaces it">>;
 explain(heirs) -> <<"all missing voters have returned with empty or restored disks">>;
 explain(departed) -> <<"the missing voters have ended in a drain or a stop, before they could retire">>;
-explain(retired) -> <<"the missing voters have ended, and a node that has drained takes over again">>;
+explain(retired) -> <<"the missing voters have ended, and a node that has retired in a drain takes over again">>;
 explain(restarted) -> <<"the cluster has started by force-start, or from restored disks">>;
 explain(forget) -> <<"an operator has forgotten a voter">>.
 

@@ -126,7 +126,7 @@
     seen = #{} :: barrel_p2p_voter_memory:seen(),
     %% the members that have been silent since before the value, and so do not know it
     outsiders = [] :: [name()],
-    has_drained = false :: boolean(),
+    has_retired = false :: boolean(),
     %% at the last check
     had_quorum = false :: boolean()
 }).
@@ -214,7 +214,7 @@ complete_view(#{name := Name, members := Members} = View, #machine{stored = Stor
     Identified = View#{members := Members#{Name := Known}},
     Own = Known#{
         needs_value := map_get(needs_value, Known) andalso not barrel_p2p_voter_value:is_agreed(Value),
-        has_drained => Machine#machine.has_drained,
+        has_retired => Machine#machine.has_retired,
         awaits_copies => awaits_copies(Known, Awaited, Identified),
         stuck_at => find_stuck_id(Value, Identified),
         published => Machine#machine.published
@@ -609,17 +609,18 @@ remember(View, #machine{stored = #{value := Value, awaited := Awaited} = Stored}
     Machine#machine{
         stored = Stored#{awaited := barrel_p2p_voter_memory:update_awaited(Value, View, Awaited)},
         seen = barrel_p2p_voter_memory:update_seen(Value, View, Machine#machine.seen),
-        has_drained = has_drained(barrel_p2p_voter_member:own(View), HasQuorum, View, Machine),
+        has_retired = has_retired(barrel_p2p_voter_member:own(View), HasQuorum, View, Machine),
         had_quorum = HasQuorum
     }.
 
-has_drained(#{departure := drain}, _HasQuorum, _View, _Machine) ->
-    true;
-has_drained(#{departure := none, has_drained := true}, true, View, #machine{stored = #{value := Value}}) ->
+%% A drain that begins after the loss of the quorum retires no voter, and so allows no force.
+has_retired(#{departure := drain, has_retired := false}, true, View, #machine{stored = #{value := Value}}) ->
+    barrel_p2p_voter_value:select([barrel_p2p_voter_member:own_voter(View)], map_get(new, Value)) =:= [];
+has_retired(#{departure := none, has_retired := true}, true, View, #machine{stored = #{value := Value}}) ->
     Own = barrel_p2p_voter_member:own_voter(View),
     not (barrel_p2p_voter_value:is_settled(Value) andalso barrel_p2p_voter_value:has_voter(Own, Value));
-has_drained(#{has_drained := HasDrained}, _HasQuorum, _View, _Machine) ->
-    HasDrained.
+has_retired(#{has_retired := HasRetired}, _HasQuorum, _View, _Machine) ->
+    HasRetired.
 
 %% Two nodes that run on copies of one disk must count as two. The younger one cannot tell the older one
 %% from its own last run under another name, so the older one has to say that it runs.

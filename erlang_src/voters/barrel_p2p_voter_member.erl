@@ -31,8 +31,8 @@
     departure := departure(),
     %% it departs, and a node that stays may lack some of its writes
     is_uncopied := boolean(),
-    %% it has drained, and has not been a voter that stays since
-    has_drained := boolean(),
+    %% it has given up its vote in a drain, and has not been a voter that stays since
+    has_retired := boolean(),
     %% in a cold start, it misses a node that departed with uncopied writes
     awaits_copies := boolean(),
     %% it is in production without a lasting `node_dir', so it opens no persistent map

@@ -53,9 +53,7 @@ may_begin(Voters, Set, #{new := Current} = Value, View) ->
 
 %% The older of two voters would go on alone after each netsplit, with the only copy of its writes.
 may_drop_half([Younger], View) ->
-    #{has_drained := HasDrained} = barrel_p2p_voter_member:own(View),
-    barrel_p2p_voter_member:has_departed(Younger, View) orelse
-        (HasDrained andalso barrel_p2p_voter_force:has_ended(Younger, View));
+    barrel_p2p_voter_member:has_departed(Younger, View);
 %% The previous release could force on the other side.
 may_drop_half(Half, #{seen := Seen}) ->
     NeedsEvidence = fun({Disk, _Name}) ->

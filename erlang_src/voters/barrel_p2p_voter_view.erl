@@ -53,7 +53,7 @@ read_own(#{departure := Departure, is_uncopied := IsUncopied} = Own) ->
         phase => Phase,
         departure => Departure,
         is_uncopied => IsUncopied,
-        has_drained => false,
+        has_retired => false,
         awaits_copies => false,
         cannot_store => barrel_p2p_lasting_dir:find_fault() =/= none,
         may_vote => barrel_p2p_remembered:is_voter(node()),

@@ -100,7 +100,7 @@ observe(Ready) ->
     Quiet = run_steps([{wait, [?LOAD_SECONDS]}, {pace, [0]}, {wait, [?REST_SECONDS]}], Ready),
     World = world(Quiet),
     Hosts = hosts(Quiet),
-    await_quorum(Quiet),
+    _ = await_quorum(Quiet),
     forget_former_nodes(Quiet),
     _ = ask(replies, Hosts, {shop_customers, await_replies, []}, Quiet),
     {_, Site} = supervise(?AGREE_MS, fun do_nodes_agree/1, Quiet),
@@ -132,7 +132,7 @@ await_quorum(Site) ->
     end,
     case history_world:await(world(Site), ?QUORUM_MS, HasQuorum) of
         true -> ok;
-        false -> _ = ask(quorum_after_repair, hosts(Site), Call, Site)
+        false -> ask(quorum_after_repair, hosts(Site), Call, Site)
     end.
 
 %% The manual asks for this after a node has gone for good without an orderly stop.

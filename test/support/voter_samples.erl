@@ -30,7 +30,7 @@ member(Node, Phase) ->
         phase => Phase,
         departure => none,
         is_uncopied => false,
-        has_drained => false,
+        has_retired => false,
         awaits_copies => false,
         cannot_store => false,
         may_vote => true,

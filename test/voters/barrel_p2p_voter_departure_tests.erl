@@ -76,6 +76,10 @@ retired_nodes_take_over_from_voters_that_have_ended_test() ->
     Undrained = play([{undrain, ?BLUE}], act_on(kill, ?GREEN, Switched)),
     ?assertEqual(?BLUE, lists:sort(voters(1, Undrained))).
 
+the_drain_of_a_survivor_gives_up_no_crashed_voter_test() ->
+    Crashed = act_on(kill, [1, 2], cluster()),
+    [?assertNot(voter_world:has_quorum(3, play([{drain, [3]}], run(Ms, Crashed)))) || Ms <- [0, ?SETTLE_MS]].
+
 a_node_that_was_switched_off_in_an_earlier_deploy_prevents_no_force_test() ->
     Earlier = play([{start, [4]}, {drain, ?BLUE}, {power_off, ?BLUE}], cluster()),
     ?assertEqual([4], voters(4, play([{start, [5]}, {drain, [4]}, {kill, [5]}], Earlier))).
@@ -141,10 +145,10 @@ depart(kill, Going, _New, World) ->
 depart(drain, Going, _New, World) ->
     in_turn(power_off, Going, run(?SETTLE_MS, in_turn(drain, Going, World)));
 depart(fail, Going, New, World) ->
-    %% an undrain before the retirement would leave only a crash of voters
-    {DrainedMs, FailedMs} = pick([{100, ?SETTLE_MS}, {2000, ?SETTLE_MS}, {?SETTLE_MS, 0}]),
-    Drained = run(DrainedMs, in_turn(drain, Going, run(?SETTLE_MS, World))),
-    in_turn(undrain, Going, run(FailedMs, in_turn(pick([kill, stop]), New, Drained))).
+    %% a kill before any retirement would be a plain crash of voters
+    {Ms, Action} = pick([{100, stop}, {2000, stop}, {?SETTLE_MS, stop}, {?SETTLE_MS, kill}]),
+    Drained = run(Ms, in_turn(drain, Going, run(?SETTLE_MS, World))),
+    in_turn(undrain, Going, run(pick([0, ?SETTLE_MS]), in_turn(Action, New, Drained))).
 
 %% Each node writes until its end, and they return in any order within a minute.
 check_stop_of_all(Seed) ->

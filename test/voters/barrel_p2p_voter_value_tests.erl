@@ -79,9 +79,11 @@ each_damaged_part_of_a_message_is_refused_test() ->
 
 an_announcement_survives_its_encoding_and_no_damage_test() ->
     Member = (voter_samples:member(a, working))#{published := joint([a], [a, b])},
-    Entry = barrel_p2p_voter_wire:encode_member(Member),
+    Entry = barrel_p2p_voter_wire:encode_own(voter_samples:view([{a, Member}])),
     ?assertEqual({ok, maps:without([may_vote, incarnation], Member)}, barrel_p2p_voter_wire:decode_member(Entry)),
-    ?assertEqual([error], lists:usort(lists:map(fun barrel_p2p_voter_wire:decode_member/1, damage(Entry)))).
+    %% the key `phase' is only for the previous release
+    Damaged = damage(maps:remove(phase, Entry)),
+    ?assertEqual([error], lists:usort(lists:map(fun barrel_p2p_voter_wire:decode_member/1, Damaged))).
 
 %% Returns the terms in which one part is replaced by an improper list.
 damage(Term) when is_tuple(Term) ->

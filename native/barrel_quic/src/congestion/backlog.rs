@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_has_drained_is_not_filled_with_the_whole_window_again() {
+    fn a_queue_that_has_retired_is_not_filled_with_the_whole_window_again() {
         let mut line = Line::new();
         line.run(1, 9000 * MS, 125);
         let window = line.run(1, 20 * MS, 125);
