@@ -398,9 +398,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Drops a member and records it as departed, because other nodes may still have its record.
     /// If the member returns, it receives a `Left` claim and starts a new incarnation.
     pub(crate) fn drop_member(&mut self, state: Claim<P>) {
-        let status = Status::Left;
         self.remove_member(state.member);
-        self.departed.insert(Claim { status, ..state }, None);
+        self.departed.insert(state.into_expiry(), None);
         self.push(Output::Depart {
             member: state.member,
             incarnation: state.incarnation,

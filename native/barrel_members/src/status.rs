@@ -41,6 +41,21 @@ impl<P> Claim<P> {
         (self.incarnation, left, self.refutation_seq, self.status)
     }
 
+    /// Returns the `Left` claim for a member whose record has expired. It has the refutation number
+    /// that no member uses, so each node to which it is passed can tell it from a leave.
+    pub(crate) fn into_expiry(self) -> Self {
+        Self {
+            refutation_seq: MAX_REFUTATION_SEQ,
+            status: Status::Left,
+            ..self
+        }
+    }
+
+    /// Whether the member has left or was forgotten. One whose record has expired may still run.
+    pub fn is_leave(&self) -> bool {
+        self.status == Status::Left && self.refutation_seq != MAX_REFUTATION_SEQ
+    }
+
     /// Whether this claim takes precedence over `other`, which is about the same member.
     pub fn supersedes(&self, other: &Self) -> bool {
         self.rank() > other.rank()

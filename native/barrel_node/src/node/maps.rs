@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use barrel_members::{Claim, Status};
+use barrel_members::Claim;
 use barrel_ormap::LwwMap;
 use barrel_ormap::hlc::Clock;
 use barrel_ormap::map::{self, PutError};
@@ -333,9 +333,7 @@ impl Node {
     /// forgotten. A restart and the expiry of a record make no such claim.
     pub(super) fn release_removals(&mut self, now: Now, member: NodeId, incarnation: u64) {
         let is_leave = |claim: Claim<NodeId>| {
-            claim.member == member
-                && claim.status == Status::Left
-                && claim.incarnation >= incarnation
+            claim.member == member && claim.is_leave() && claim.incarnation >= incarnation
         };
         if !self.stores.maps.is_empty() && self.members.exceptions().any(is_leave) {
             for store in self.stores.maps.values_mut() {

@@ -70,7 +70,8 @@ impl Context<'_> {
         let (now, members) = (self.now, self.members);
         self.update_absences(map, |absences| {
             if absences.iter().next().is_some() {
-                for departure in members.departures(now.mono) {
+                let departures = members.departures(now.mono);
+                for departure in departures.filter(|one| one.claim.is_leave()) {
                     absences.handle_earlier_departure(now, departure.claim.member);
                 }
             }
