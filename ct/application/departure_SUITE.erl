@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A node that is told to go gives up its vote and its children first, whatever its application waits for.
+%%% A node that departs gives up its vote and its children first, whatever its application waits for.
 -module(departure_SUITE).
 -tier(slow).
 

@@ -31,7 +31,7 @@
 }).
 
 -define(SPACE, barrel_p2p_entries:space(tags, <<"deaths">>)).
-%% So many runs with the longest names fit an entry.
+%% This number of runs fits an entry, even with the longest names.
 -define(MAX_PUBLISHED, 64).
 %% Nodes publish at a random time within this many milliseconds for each member, so that few do.
 -define(SPREAD_MS, 50).

@@ -79,7 +79,7 @@ is_draining() ->
 drain_cause() ->
     read(#row.drain_cause, none).
 
-%% @doc Returns whether this node has been told to go, and so gives up its vote. Never raises.
+%% @doc Returns whether this node drains or stops, and so gives up its vote. Never raises.
 -spec departure() -> barrel_p2p_lifecycle_machine:departure().
 departure() ->
     read(#row.departure, none).

@@ -219,7 +219,7 @@ epoch(#machine{epoch = {ended, _}}) -> waiting.
 drain_cause(#machine{drain = Cause}) ->
     Cause.
 
-%% @doc Returns whether the node has been told to go. A leave counts as a stop.
+%% @doc Returns whether the node drains or stops. A leave counts as a stop.
 -spec departure(machine()) -> departure().
 departure(#machine{phase = left}) -> stop;
 departure(#machine{leaving_callers = Callers, stop = Stop}) when Callers > 0; Stop =/= none -> stop;

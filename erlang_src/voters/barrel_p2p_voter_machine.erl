@@ -622,7 +622,7 @@ has_retired(#{departure := none, has_retired := true}, true, View, #machine{stor
 has_retired(#{has_retired := HasRetired}, _HasQuorum, _View, _Machine) ->
     HasRetired.
 
-%% Two nodes that run on copies of one disk must count as two. The younger one cannot tell the older one
+%% Two nodes that run on copies of one disk must count as two. The younger cannot distinguish the older
 %% from its own last run under another name, so the older one has to say that it runs.
 separate_from_copies(#{name := Name, members := Members} = View, Machine) ->
     #{disk := Disk, incarnation := Own} = barrel_p2p_voter_member:own(View),

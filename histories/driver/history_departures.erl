@@ -64,12 +64,12 @@ steps(blue_green, #scene{old = Old, new = New} = Scene) ->
 steps(failed_blue_green, #scene{old = Old, new = New} = Scene) ->
     Return = [{wait, [pick([0.05, 2, 16])]}, {undrain, Old}],
     [bring_up(New), {drain, Old}, begin_jobs(New), {kill, New}, Return, observe(Old, Scene), {retire, New}];
-%% The new nodes are told to go before or after the old ones work again.
+%% The new nodes are stopped before or after the old ones work again.
 steps(undrained_blue_green, #scene{old = Old, new = New} = Scene) ->
     Return = [{wait, [pick([0.05, 5])]}, {undrain, Old}, {wait, [pick([0.05, 5])]}],
     Undo = pick([[Return, depart(New)], [pick([{stop, New}, stop_and_kill(New)]), Return]]),
     [bring_up(New), {drain, Old}, Undo, observe(Old, Scene), {retire, New}];
-%% The old nodes are told to go as soon as one of them has the new one as a member.
+%% The old nodes are stopped as soon as one of them has the new one as a member.
 steps(Kind, #scene{old = Old, new = [Next | _]} = Scene) when
     Kind =:= starting_successor; Kind =:= starting_pod
 ->

@@ -462,8 +462,8 @@ apply_event(Id, Event, Before) ->
     {Effects, Machine} = barrel_p2p_voter_machine:handle_event(Event, view(Id, Before), Earlier),
     Checked = check_value(barrel_p2p_voter_machine:value(Machine), set_vm(Id, Vm#vm{machine = Machine}, Before)),
     Perform = fun(Effect, Acc) -> perform(Effect, Id, Acc) end,
-    {Answers, Others} = lists:partition(fun(Effect) -> is_tuple(Effect) andalso element(1, Effect) =:= answer end, Effects),
-    Announced = announce(Id, lists:foldl(Perform, Checked, Others)),
+    Answers = [Effect || {answer, _, _, _, _} = Effect <- Effects],
+    Announced = announce(Id, lists:foldl(Perform, Checked, Effects -- Answers)),
     case save(Id, Announced) of
         {ok, Saved} -> await_retirement(Id, lists:foldl(Perform, Saved, Answers));
         {error, Ending} -> Ending

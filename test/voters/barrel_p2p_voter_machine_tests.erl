@@ -171,7 +171,8 @@ the_same_forget_on_two_nodes_reports_no_rival_test() ->
     Four = cluster(4),
     {Older, Younger} = lists:split(2, voters(1, Four)),
     World = play([{kill, Older}, {forget_missing, Younger}], Four),
-    ?assertEqual({lists:sort(Younger), 2, 0}, {list_with_quorum(World), count({forced, forget}, World), count(lost_to_rival, World)}).
+    ?assertEqual(lists:sort(Younger), list_with_quorum(World)),
+    ?assertEqual({2, 0}, {count({forced, forget}, World), count(lost_to_rival, World)}).
 
 a_majority_that_loses_to_a_force_reports_it_test() ->
     Split = play([{cut, [3]}, {forget_missing, [3]}], cluster(3)),

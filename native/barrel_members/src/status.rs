@@ -42,7 +42,7 @@ impl<P> Claim<P> {
     }
 
     /// Returns the `Left` claim for a member whose record has expired. It has the refutation number
-    /// that no member uses, so each node to which it is passed can tell it from a leave.
+    /// that no member uses, so each node to which it is passed distinguishes it from a leave.
     pub(crate) fn into_expiry(self) -> Self {
         Self {
             refutation_seq: MAX_REFUTATION_SEQ,

@@ -111,6 +111,10 @@ record_cluster() ->
     {ok, _} = ?CLUSTER:call(Cluster, Third, barrel_p2p, drain, [#{timeout => ?WAIT_MS}]),
     await_sample(Cluster, barrel_p2p_leader_names, {[leaderless], 0}),
     record("a dead job and a drained node are reported", Cluster, ["JobsSetAside", "NotReady"]),
+    %% a drained node is no voter
+    ok = ?CLUSTER:call(Cluster, Third, barrel_p2p, undrain, []),
+    await_sample(Cluster, barrel_p2p_leader_voters, {[], 3}),
+    await_sample(Cluster, barrel_p2p_leader_majority_spare, {[], 1}),
     ok = ?CLUSTER:kill_node(Cluster, Third),
     await_sample(Cluster, barrel_p2p_members, {[unreachable], 1}),
     await_sample(Cluster, barrel_p2p_leader_majority_spare, {[], 0}),
