@@ -5,7 +5,8 @@
 %%%
 %%% A silent contact may have the data of the cluster, so all contacts must have answered. That holds
 %%% whatever the application uses, because it may open its first map at any later time. More than
-%%% half are enough only if {@link barrel_p2p_lasting_dir} bars all reachable members from storing.
+%%% half are enough only if each reachable member stores nothing: {@link barrel_p2p_lasting_dir} bars it
+%%% from that, or it has worked before without a stored map.
 %%%
 %%% A DNS name is one contact. It has answered when each of its addresses has.
 -module(barrel_p2p_majority_contacts).
@@ -110,7 +111,7 @@ wait_in_production(Missing) ->
 
 %% The other waiting nodes follow a founder, so a worker without a directory must wait for their sake.
 find_needed(Members) ->
-    case lists:all(fun(Member) -> map_get(cannot_store, Member) end, maps:values(Members)) of
+    case lists:all(fun(Member) -> map_get(stores_nothing, Member) end, maps:values(Members)) of
         true -> most;
         false -> all
     end.

@@ -32,7 +32,11 @@ read_migrated(Dir) ->
     end.
 
 decode({ok, #{disk := Disk, agreed := Agreed} = Term}, FileId) ->
-    Own = #{disk => Disk, awaited => maps:get(awaited, Term, barrel_p2p_voter_memory:no_awaited())},
+    Own = #{
+        disk => Disk,
+        awaited => maps:get(awaited, Term, barrel_p2p_voter_memory:no_awaited()),
+        was_stateless => maps:get(was_stateless, Term, false)
+    },
     case decode_agreed(Agreed) of
         {ok, FileId, Stored} -> {written, maps:merge(Stored, Own)};
         {ok, _OtherFile, Stored} -> {unwritten, to_copy(maps:merge(Stored, Own))};
@@ -110,9 +114,10 @@ replace(File, Stored) ->
         {error, _} = Error -> Error
     end.
 
-encode(#{disk := Disk, value := Value, awaited := Awaited} = Stored, FileId) ->
+encode(#{value := Value} = Stored, FileId) ->
     Agreed = maps:with([original, term, fence], Stored),
-    #{disk => Disk, agreed => Agreed#{file_id => FileId, value => encode_value(Value)}, awaited => Awaited}.
+    Own = maps:with([disk, awaited, was_stateless], Stored),
+    Own#{agreed => Agreed#{file_id => FileId, value => encode_value(Value)}}.
 
 encode_value(none) -> none;
 encode_value(Value) -> barrel_p2p_voter_value:encode(Value).

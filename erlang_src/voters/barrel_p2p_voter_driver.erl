@@ -182,8 +182,8 @@ answer({answer, To, Id, TakeOver, Reply}, #driver{machine = Machine, writer = Wr
     #{disk := Disk} = Stored = barrel_p2p_voter_machine:stored(Machine),
     Send = fun(Duties) -> send(binary_to_existing_atom(To), {answer, Id, Disk, Duties}) end,
     Durable = barrel_p2p_voter_writer:read_durable(Stored, Writer),
-    %% no answer depends on the awaited nodes
-    case maps:remove(awaited, Durable) =:= maps:remove(awaited, Stored) of
+    Promised = [term, value, fence],
+    case maps:with(Promised, Durable) =:= maps:with(Promised, Stored) of
         true -> send_answer(Id, TakeOver, Reply, Send, Driver);
         false -> Driver
     end.

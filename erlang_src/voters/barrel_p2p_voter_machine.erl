@@ -66,7 +66,9 @@
     value := value() | none,
     %% the highest fence that it has taken over
     fence := non_neg_integer(),
-    awaited := barrel_p2p_voter_memory:awaited()
+    awaited := barrel_p2p_voter_memory:awaited(),
+    %% when the node last worked, neither it nor its cluster had stored data
+    was_stateless := boolean()
 }.
 -type duties() :: #{
     leases := [{Name :: term(), Holder :: term(), Ms :: non_neg_integer()}],
@@ -153,7 +155,8 @@ new_disk(Unique) ->
         term => Term,
         value => none,
         fence => 0,
-        awaited => barrel_p2p_voter_memory:no_awaited()
+        awaited => barrel_p2p_voter_memory:no_awaited(),
+        was_stateless => false
     }.
 
 %% @doc Applies an event. The machine itself supplies what it knows of the own member of the view.
@@ -214,6 +217,7 @@ complete_view(#{name := Name, members := Members} = View, #machine{stored = Stor
     Identified = View#{members := Members#{Name := Known}},
     Own = Known#{
         needs_value := map_get(needs_value, Known) andalso not barrel_p2p_voter_value:is_agreed(Value),
+        stores_nothing := stores_nothing(Known, Stored),
         has_retired => Machine#machine.has_retired,
         awaits_copies => awaits_copies(Known, Awaited, Identified),
         stuck_at => find_stuck_id(Value, Identified),
@@ -235,6 +239,10 @@ check_retirement(View, #machine{stored = #{value := Value}} = Machine) ->
         true -> barrel_p2p_voter_policy:check_retirement(Value, complete_view(View, Machine));
         false -> last
     end.
+
+%% An empty disk cannot know that, because the application may open its first map at any time.
+stores_nothing(#{is_stateless := true}, #{was_stateless := true}) -> true;
+stores_nothing(#{stores_nothing := MayNotStore}, _Stored) -> MayNotStore.
 
 awaits_copies(#{phase := waiting}, #{uncopied := Uncopied}, View) ->
     barrel_p2p_voter_value:select(barrel_p2p_voter_member:present(View), Uncopied) =/= Uncopied;
@@ -607,11 +615,20 @@ observe(View, Before) ->
 remember(View, #machine{stored = #{value := Value, awaited := Awaited} = Stored} = Machine) ->
     HasQuorum = barrel_p2p_voter_member:has_quorum(Value, View),
     Machine#machine{
-        stored = Stored#{awaited := barrel_p2p_voter_memory:update_awaited(Value, View, Awaited)},
+        stored = Stored#{
+            awaited := barrel_p2p_voter_memory:update_awaited(Value, View, Awaited),
+            was_stateless := was_stateless(barrel_p2p_voter_member:own(View), Stored)
+        },
         seen = barrel_p2p_voter_memory:update_seen(Value, View, Machine#machine.seen),
         has_retired = has_retired(barrel_p2p_voter_member:own(View), HasQuorum, View, Machine),
         had_quorum = HasQuorum
     }.
+
+%% The maps are not open yet in a start, and may be closed already in a stop.
+was_stateless(#{phase := working, departure := none} = Own, #{value := Value}) ->
+    Value =:= none andalso maps:get(is_stateless, Own, false);
+was_stateless(_Own, #{was_stateless := Before}) ->
+    Before.
 
 %% A drain that begins after the loss of the quorum retires no voter, and so allows no force.
 has_retired(#{departure := drain, has_retired := false}, true, View, #machine{stored = #{value := Value}}) ->

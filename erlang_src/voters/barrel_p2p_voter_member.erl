@@ -35,8 +35,10 @@
     has_retired := boolean(),
     %% in a cold start, it misses a node that departed with uncopied writes
     awaits_copies := boolean(),
-    %% it is in production without a lasting `node_dir', so it opens no persistent map
-    cannot_store := boolean(),
+    %% it may store no maps, or its disk has worked in a cluster that needed none
+    stores_nothing := boolean(),
+    %% only of this node: it waits for a majority in its starts, and has no stored map open
+    is_stateless => boolean(),
     %% its name matches the key `voters'
     may_vote := boolean(),
     %% the disk takes writes, and has no map only in part

@@ -47,6 +47,8 @@ to_member({Node, Incarnation}, Announcements) ->
 
 read_own(#{departure := Departure, is_uncopied := IsUncopied} = Own) ->
     Phase = to_phase(barrel_p2p_lifecycle:start_status(), Own),
+    AwaitsMajority = barrel_p2p_mode:min_members() =:= majority,
+    HasStoredMap = lists:any(fun barrel_p2p_map_sup:is_persistent/1, barrel_p2p_map_sup:names()),
     #{
         disk => <<>>,
         original => none,
@@ -55,12 +57,13 @@ read_own(#{departure := Departure, is_uncopied := IsUncopied} = Own) ->
         is_uncopied => IsUncopied,
         has_retired => false,
         awaits_copies => false,
-        cannot_store => barrel_p2p_lasting_dir:find_fault() =/= none,
+        stores_nothing => barrel_p2p_lasting_dir:find_fault() =/= none,
+        is_stateless => AwaitsMajority andalso not HasStoredMap,
         may_vote => barrel_p2p_remembered:is_voter(node()),
         is_current => barrel_p2p_map_sup:disk() =:= ok andalso barrel_p2p_map_unfetched:partial() =:= [],
         incarnation => barrel_p2p_endpoint:incarnation(),
         release => this,
-        needs_value => barrel_p2p_coordination:uses_majority() orelse stores_for_a_cold_start(),
+        needs_value => barrel_p2p_coordination:uses_majority() orelse (AwaitsMajority andalso HasStoredMap),
         has_unused_data => Phase =:= waiting andalso barrel_p2p_unused_data:facts() =/= [],
         stuck_at => none,
         published => none
@@ -68,10 +71,6 @@ read_own(#{departure := Departure, is_uncopied := IsUncopied} = Own) ->
 
 to_phase({waiting, _Round, _Dials}, #{start := Phase}) -> Phase;
 to_phase(Status, _Own) -> Status.
-
-stores_for_a_cold_start() ->
-    barrel_p2p_mode:min_members() =:= majority andalso
-        lists:any(fun barrel_p2p_map_sup:is_persistent/1, barrel_p2p_map_sup:names()).
 
 list_names(#{has_value := true}, Rows) ->
     Nodes = [node() | [Node || {Node, _Member} <- Rows]],

@@ -12,7 +12,7 @@
 -define(DEPARTURES, [none, drain, stop]).
 %% The previous release reads only `phase', and would count an atom here as a new one.
 -define(STATE, <<"state">>).
--define(FLAGS, [is_uncopied, has_retired, awaits_copies, cannot_store]).
+-define(FLAGS, [is_uncopied, has_retired, awaits_copies, stores_nothing]).
 
 %% @doc Returns the entry of the node that has this view. Its directory record has the other keys.
 -spec encode_own(barrel_p2p_voter_member:view()) -> map().

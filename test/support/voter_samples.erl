@@ -32,7 +32,7 @@ member(Node, Phase) ->
         is_uncopied => false,
         has_retired => false,
         awaits_copies => false,
-        cannot_store => false,
+        stores_nothing => false,
         may_vote => true,
         is_current => true,
         incarnation => 1,

@@ -428,7 +428,7 @@ view(Id, #world{now = Now} = World) ->
         may_vote => true,
         is_current => CanSave,
         incarnation => Run,
-        cannot_store => false,
+        stores_nothing => false,
         needs_value => true,
         has_unused_data => false
     },

@@ -52,7 +52,7 @@ stop(Started) ->
 one_node_that_can_store_makes_all_wait() ->
     Reached = [<<"worker@h">> | lists:sublist(?NAMES, 3)],
     Check = fun(Storing) ->
-        Members = [{Name, #{cannot_store => not lists:member(Name, Storing)}} || Name <- Reached],
+        Members = [{Name, #{stores_nothing => not lists:member(Name, Storing)}} || Name <- Reached],
         barrel_p2p_majority_contacts:check(#{members => maps:from_list(Members), unannounced => []})
     end,
     ?assertEqual(enough, Check([])),

@@ -94,6 +94,19 @@ find_inherited_silence(Silences) ->
     [Silence] = [Ms || {send, _, {gather, _, #{silent_ms := Ms}}} <- lists:append(Effects)],
     Silence.
 
+a_disk_stores_nothing_only_if_it_has_worked_without_maps_test() ->
+    View = fun(Phase, IsStateless) -> voter_samples:view([{a, #{phase => Phase, is_stateless => IsStateless}}]) end,
+    StoresNothing = fun(Views) ->
+        Check = fun(Each, Before) -> element(2, barrel_p2p_voter_machine:handle_event(check, Each, Before)) end,
+        Machine = lists:foldl(Check, machine(a, none), Views),
+        Complete = barrel_p2p_voter_machine:complete_view(lists:last(Views), Machine),
+        map_get(stores_nothing, barrel_p2p_voter_member:own(Complete))
+    end,
+    ?assert(StoresNothing([View(working, true), View(waiting, true)])),
+    ?assertNot(StoresNothing([View(waiting, true)])),
+    ?assertNot(StoresNothing([View(working, true), View(waiting, false)])),
+    ?assertNot(StoresNothing([View(working, true), View(working, false), View(waiting, true)])).
+
 machine(Node, Value) ->
     barrel_p2p_voter_machine:new((barrel_p2p_voter_machine:new_disk(Node))#{value := Value, term := voter_samples:term(1)}, <<>>).
 
