@@ -55,8 +55,8 @@ sync_and_resolve(Spec, Key) ->
             Error;
         {ok, #{live := Live} = Versions} when length(Live) < 2 ->
             {ok, Versions};
-        {ok, #{live := Live} = Versions} ->
-            case rank_rivals(Live, Key, Spec) of
+        {ok, Versions} ->
+            case rank_rivals(Versions, Key, Spec) of
                 {ok, Rivals} when MayResolve -> resolve(Rivals, Versions, Key, Spec);
                 {ok, Rivals} -> {ok, Versions#{live := Rivals}};
                 {error, _} = Error -> Error
@@ -68,12 +68,13 @@ step_ms(#{start_timeout := Ms}) ->
     Ms div 3.
 
 %% Returns the winner first.
-rank_rivals(Live, Key, #{store := {map, Map}} = Spec) ->
+rank_rivals(#{live := Live} = Versions, Key, #{store := {map, Map}} = Spec) ->
     Rivals = barrel_p2p_entity_map_lineage:drop_overtaken_copies(Live, barrel_p2p_entity_map_standing:side(Spec)),
     ByMapKey = maps:from_list([{barrel_p2p_entity_map_entries:map_key(Key, Rival), Rival} || Rival <- Rivals]),
     case barrel_p2p_map_versions:newest_first(Map, maps:keys(ByMapKey)) of
         {ok, MapKeys} ->
-            Winner = choose_winner([map_get(MapKey, ByMapKey) || MapKey <- MapKeys], Map),
+            ByRank = choose_winner([map_get(MapKey, ByMapKey) || MapKey <- MapKeys], Map),
+            Winner = barrel_p2p_entity_map_lineage:keep_quorum_writes(ByRank, Rivals, Versions),
             {ok, [Winner | Rivals -- [Winner]]};
         {error, _} = Error ->
             Error

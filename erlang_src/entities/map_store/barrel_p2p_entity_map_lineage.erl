@@ -30,7 +30,7 @@
 -module(barrel_p2p_entity_map_lineage).
 
 %% Reading
--export([classify/1, identify/1, ranking_fence/1, names_all/2]).
+-export([classify/1, identify/1, ranking_fence/1, names_all/2, keep_quorum_writes/3]).
 %% Writing
 -export([list_unread/2, is_among/2, plan_write/4, drop_overtaken_copies/2, sort_out_losers/3, plan_sweep/3]).
 
@@ -122,6 +122,18 @@ names_all(Version, Others) ->
 -spec ranking_fence(version()) -> fence().
 ranking_fence(#{receipt := #{origin := {Fence, _Hash, _Stamp}}}) -> Fence;
 ranking_fence(#{fence := Fence}) -> Fence.
+
+%% @doc Returns the winner of a conflict, given the one by rank. A writer that loses its majority
+%% continues under the fence of a minority. Its version must not lose to another minority that has
+%% not read what that majority wrote.
+-spec keep_quorum_writes(ByRank :: version(), Rivals :: [version()], versions()) -> version().
+keep_quorum_writes(ByRank, Rivals, #{outdated := Outdated}) ->
+    Unread = [Old || Old <- Outdated, has_quorum(Old), not names_any(ByRank, [Old])],
+    Successors = [Rival || Old <- Unread, Rival <- Rivals, names_any(Rival, [Old])],
+    case {barrel_p2p_entity_map_rank:standing(ranking_fence(ByRank)), Successors} of
+        {minority, [OfNewest | _]} -> OfNewest;
+        _ -> ByRank
+    end.
 
 life(#{content := {deleted, WallMs}}) -> WallMs;
 life(#{receipt := #{life := Life}}) -> Life;

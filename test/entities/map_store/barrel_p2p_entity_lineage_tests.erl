@@ -135,6 +135,20 @@ a_receipt_of_an_earlier_release_names_by_the_hash_test() ->
     ?assertMatch(#{live := [Stored]}, classify([Stored, Read])),
     ?assertMatch(#{live := [Stored, _]}, classify([Stored, overwrite(Read, other)])).
 
+of_two_minorities_the_one_with_the_last_write_of_a_majority_continues_test() ->
+    [Before] = write_line([majority]),
+    Last = overwrite(Before, last),
+    [Remnant, _] = add({state, remnant}, minority, [Last]),
+    Choose = fun(Standing, Read) ->
+        [#{fence := Fence} = Written, _] = add({state, other}, Standing, [Read]),
+        Other = Written#{fence := Fence + (1 bsl 16)},
+        Versions = classify([Other, Remnant, Last]),
+        map_get(content, barrel_p2p_entity_map_lineage:keep_quorum_writes(Other, [Other, Remnant], Versions))
+    end,
+    ?assertEqual({state, remnant}, Choose(minority, Before)),
+    ?assertEqual({state, other}, Choose(minority, Last)),
+    ?assertEqual({state, other}, Choose(majority, Before)).
+
 list_losers(WinnerFirst) ->
     {Mergeable, Others} = barrel_p2p_entity_map_lineage:sort_out_losers(WinnerFirst, classify(WinnerFirst), 0),
     Mergeable ++ Others.
