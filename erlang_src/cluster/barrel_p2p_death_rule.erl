@@ -20,10 +20,13 @@
 %%% </pre>
 %%%
 %%% A vacancy leads from `up' to `doubted'. A run whose record is up again is `up'.
+%%%
+%%% Only an end that comes from `doubted' is <em>witnessed</em>. The address of a silent run may have
+%%% been given to another machine, while that run goes on behind a netsplit.
 -module(barrel_p2p_death_rule).
 
 %% API
--export([new/1, handle_event/3, ended/1]).
+-export([new/1, handle_event/3, ended/1, witnessed/1]).
 
 -export_type([state/0, run/0, event/0, ended/0]).
 
@@ -50,7 +53,9 @@
     %% the recent vacancies of runs that are up, or whose record has not arrived yet
     doubted = #{} :: #{run() => ms()},
     silent = #{} :: ended(),
-    ended :: ended()
+    ended :: ended(),
+    %% the runs whose last end was witnessed
+    witnessed = [] :: [run()]
 }).
 
 -opaque state() :: #state{}.
@@ -70,6 +75,11 @@ new(Ended) ->
 -spec ended(state()) -> ended().
 ended(#state{ended = Ended}) ->
     Ended.
+
+%% @doc Returns those of the ended runs whose vacancy was seen before they were given up.
+-spec witnessed(state()) -> ended().
+witnessed(#state{ended = Ended, witnessed = Runs}) ->
+    maps:with(Runs, Ended).
 
 -spec handle_event(event(), Now :: ms(), state()) -> state().
 handle_event({member, {Name, _} = Run, Incarnation, Status}, Now, #state{up = Up} = State) ->
@@ -93,8 +103,11 @@ handle_event({vacancy, Run}, _Now, #state{ended = Ended} = State) when is_map_ke
     State;
 handle_event({vacancy, Run}, Now, #state{doubted = Doubted, silent = Silent} = State) ->
     case Silent of
-        #{Run := {Since, Incarnation}} -> set_ended(Run, Incarnation, Since, State);
-        #{} -> State#state{doubted = put_bounded(Run, Now, Doubted)}
+        #{Run := {Since, Incarnation}} ->
+            Late = State#state{witnessed = lists:delete(Run, State#state.witnessed)},
+            set_ended(Run, Incarnation, Since, Late);
+        #{} ->
+            State#state{doubted = put_bounded(Run, Now, Doubted)}
     end;
 handle_event({life, Run}, Now, #state{doubted = Doubted, ended = Ended} = State) ->
     case Ended of
@@ -129,8 +142,11 @@ set_status(unreachable, Run, Incarnation, Now, #state{ended = Ended} = State) ->
 give_up({Name, _} = Run, Incarnation, Now, #state{up = Up, doubted = Doubted} = State) ->
     Down = State#state{up = maps:remove(Name, Up), doubted = maps:remove(Run, Doubted)},
     case Doubted of
-        #{Run := At} when Now - At < ?DOUBT_MS -> set_ended(Run, Incarnation, Now, Down);
-        #{} -> set_silent(Run, Incarnation, Now, Down)
+        #{Run := At} when Now - At < ?DOUBT_MS ->
+            Witnessed = [Run | maps:keys(witnessed(State))],
+            set_ended(Run, Incarnation, Now, Down#state{witnessed = Witnessed});
+        #{} ->
+            set_silent(Run, Incarnation, Now, Down)
     end.
 
 set_silent(Run, Incarnation, Now, #state{silent = Silent, ended = Ended} = State) ->

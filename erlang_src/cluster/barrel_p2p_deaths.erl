@@ -12,7 +12,7 @@
 -behaviour(gen_server).
 
 %% API
--export([list/0, of_unreachable/0]).
+-export([list/0, list_witnessed/0, of_unreachable/0]).
 %% Internal
 -export([start_link/0, put_member/2, handle_sign/2, notify/1, to_run/2]).
 %% gen_server
@@ -45,8 +45,16 @@
 %% {@link barrel_p2p_directory}. A name may occur several times, and may be up with another run.
 -spec list() -> [{node(), Incarnation :: non_neg_integer()}].
 list() ->
-    Ended = maps:to_list(read_ended()),
-    lists:sort([{binary_to_atom(Name), Incarnation} || {{Name, _}, {_, Incarnation}} <- Ended]).
+    to_list(read_ended()).
+
+%% @doc Like {@link list/0}, but only the runs whose address was vacant before they were given up.
+%% Only that is sure enough to give a voter up.
+-spec list_witnessed() -> [{node(), Incarnation :: non_neg_integer()}].
+list_witnessed() ->
+    to_list(read_row(witnessed)).
+
+to_list(Runs) ->
+    lists:sort([{binary_to_atom(Name), Incarnation} || {{Name, _}, {_, Incarnation}} <- maps:to_list(Runs)]).
 
 %% @doc Returns the unreachable members whose run has ended, each with the incarnation of its
 %% endpoint and the time of {@link barrel_p2p_clock} at which this node has given it up.
@@ -142,7 +150,10 @@ handle_info(Message, State) ->
 %%%===================================================================
 
 read_ended() ->
-    case barrel_p2p_rows:get(?MODULE, ended) of
+    read_row(ended).
+
+read_row(Key) ->
+    case barrel_p2p_rows:get(?MODULE, Key) of
         undefined -> #{};
         Ended -> Ended
     end.
@@ -155,6 +166,7 @@ apply_event(Event, #state{rule = Rule} = State) ->
             State#state{rule = Next};
         _Before ->
             ok = barrel_p2p_rows:put(?MODULE, ended, Ended),
+            ok = barrel_p2p_rows:put(?MODULE, witnessed, barrel_p2p_death_rule:witnessed(Next)),
             ok = barrel_p2p_listeners:send(?MODULE, changed),
             schedule_publish(withdraw_outdated(State#state{rule = Next}))
     end.

@@ -25,7 +25,7 @@ read(Announcements, Own) ->
     Up = [{Node, Incarnation} || {Node, #{status := up, incarnation := Incarnation}} <- Rows],
     {Announced, Unannounced} = lists:partition(fun({Node, _}) -> is_map_key(Node, Announcements) end, Up),
     Others = maps:from_list([to_member(Member, Announcements) || Member <- Announced]),
-    Ended = barrel_p2p_deaths:list(),
+    Ended = barrel_p2p_deaths:list_witnessed(),
     #{
         name => Name,
         time => barrel_p2p_clock:now(millisecond),

@@ -28,6 +28,12 @@ a_vacancy_counts_before_and_at_any_time_after_the_loss_test() ->
     [?assertEqual(?ENDED, ended([?UP, ?VACANCY, {wait, 29000} | Loss])) || Loss <- losses()],
     [?assertEqual(?ENDED, ended([?UP | Loss] ++ [{wait, ?DAY_MS}, ?VACANCY])) || Loss <- losses()].
 
+only_a_vacancy_before_the_loss_is_witnessed_test() ->
+    Witnessed = fun(Events) -> maps:keys(barrel_p2p_death_rule:witnessed(play(Events))) end,
+    [?assertEqual([?RUN], Witnessed([?UP, ?VACANCY | Loss])) || Loss <- losses()],
+    [?assertEqual([], Witnessed([?UP | Loss] ++ [?VACANCY])) || Loss <- losses()],
+    ?assertEqual([], Witnessed([?UP, ?VACANCY, ?UNREACHABLE, {life, ?RUN}, ?VACANCY])).
+
 a_vacancy_does_not_count_for_a_later_netsplit_test() ->
     Outdating = [{wait, 30000}, {life, ?RUN}, {member, ?RUN, 101, up}],
     [?assertEqual([], ended([?UP, ?VACANCY, Event, {gone, ?NAME}])) || Event <- Outdating].
@@ -69,9 +75,12 @@ a_crash_loop_keeps_only_the_newest_runs_test() ->
     ?assertEqual([], [{{?NAME, N}, N} || N <- lists:seq(9000, 9999)] -- Ended).
 
 ended(Events) ->
-    {_Now, State} = lists:foldl(fun step/2, {0, barrel_p2p_death_rule:new(#{})}, Events),
-    Ended = maps:to_list(barrel_p2p_death_rule:ended(State)),
+    Ended = maps:to_list(barrel_p2p_death_rule:ended(play(Events))),
     lists:sort([{Run, Incarnation} || {Run, {_Since, Incarnation}} <- Ended]).
+
+play(Events) ->
+    {_Now, State} = lists:foldl(fun step/2, {0, barrel_p2p_death_rule:new(#{})}, Events),
+    State.
 
 step({wait, Ms}, {Now, State}) -> {Now + Ms, State};
 step(Event, {Now, State}) -> {Now, barrel_p2p_death_rule:handle_event(Event, Now, State)}.
