@@ -17,6 +17,7 @@
     repaired_kills_keep_the_quorum/1,
     a_leader_keeps_its_term_while_all_other_voters_change/1,
     a_cluster_that_needs_no_value_opens_no_channel/1,
+    a_clone_of_a_running_disk_votes_at_once_as_a_newcomer/1,
     a_cold_start_needs_a_value_only_for_stored_data/1,
     nodes_that_were_alone_agree_without_a_report/1,
     a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start/1,
@@ -34,6 +35,7 @@ all() ->
         repaired_kills_keep_the_quorum,
         a_leader_keeps_its_term_while_all_other_voters_change,
         a_cluster_that_needs_no_value_opens_no_channel,
+        a_clone_of_a_running_disk_votes_at_once_as_a_newcomer,
         a_cold_start_needs_a_value_only_for_stored_data,
         nodes_that_were_alone_agree_without_a_report,
         a_restored_disk_is_a_newcomer_and_counts_for_a_cold_start,
@@ -81,6 +83,19 @@ a_cluster_that_needs_no_value_opens_no_channel(Config) ->
     await_working(Nodes),
     Usage = fun() -> {map_get(rules, barrel_p2p_voters:describe()), nodes(connected)} end,
     ?assertEqual([{unfounded, []}], lists:usort([cluster:run(Node, Usage) || Node <- Nodes])).
+
+%% A hard link has the identity of its file, as on a clone of a block device.
+a_clone_of_a_running_disk_votes_at_once_as_a_newcomer(Config) ->
+    [A | _] = Nodes = start_all(Config, [a, b, c]),
+    await_voters(Nodes),
+    Disk = read_disk(A),
+    ok = filelib:ensure_dir(voters_file(Config, 4)),
+    ok = file:make_link(voters_file(Config, 1), voters_file(Config, 4)),
+    Clone = start(Config, d, 4),
+    await_voters([Clone | Nodes]),
+    ?assertEqual(Disk, read_disk(A)),
+    ?assertNotEqual(Disk, read_disk(Clone)),
+    ?assertEqual(informed, cluster:call(Clone, barrel_p2p_quorum, memory, [])).
 
 a_cold_start_needs_a_value_only_for_stored_data(Config) ->
     Boot = fun({Machine, Name}) -> boot(Config, Name, Machine, []) end,

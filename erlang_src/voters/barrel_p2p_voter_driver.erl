@@ -72,12 +72,20 @@ apply_event(Event, View, #driver{machine = Before} = Driver) ->
     Complete = barrel_p2p_voter_machine:complete_view(View, Machine),
     lists:foreach(fun perform/1, Effects),
     Announcements = barrel_p2p_voter_announcements:publish(Complete, Driver#driver.announcements),
-    Saved = save(Complete, Driver#driver{machine = Machine, announcements = Announcements}),
+    Memory = update_memory(barrel_p2p_voter_machine:stored(Before), Complete, Driver#driver.memory),
+    Saved = save(Complete, Driver#driver{machine = Machine, announcements = Announcements, memory = Memory}),
     Answered = lists:foldl(fun answer/2, Saved, [Effect || {answer, _, _, _, _} = Effect <- Effects]),
     ok = barrel_p2p_voter_names:remove_absent(value(Saved), Complete),
     case lists:member(set_timer, Effects) of
         true -> {set_timer, Answered};
         false -> {no_timer, Answered}
+    end.
+
+%% A node has granted nothing under a new id. As a silent newcomer, it could cost a leader its quorum.
+update_memory(#{disk := Before}, View, Memory) ->
+    case barrel_p2p_voter_member:own(View) of
+        #{disk := Before} -> Memory;
+        #{} -> informed
     end.
 
 %% @doc See {@link barrel_p2p_voter_writer:keep_file/1}.

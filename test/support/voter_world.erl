@@ -460,7 +460,13 @@ complete_view(Id, World) ->
 apply_event(Id, Event, Before) ->
     #vm{machine = Earlier} = Vm = vm(Id, Before),
     {Effects, Machine} = barrel_p2p_voter_machine:handle_event(Event, view(Id, Before), Earlier),
-    Checked = check_value(barrel_p2p_voter_machine:value(Machine), set_vm(Id, Vm#vm{machine = Machine}, Before)),
+    Memory =
+        case {barrel_p2p_voter_machine:stored(Earlier), barrel_p2p_voter_machine:stored(Machine)} of
+            {#{disk := Same}, #{disk := Same}} -> Vm#vm.memory;
+            _NewId -> informed
+        end,
+    Updated = set_vm(Id, Vm#vm{machine = Machine, memory = Memory}, Before),
+    Checked = check_value(barrel_p2p_voter_machine:value(Machine), Updated),
     Perform = fun(Effect, Acc) -> perform(Effect, Id, Acc) end,
     Answers = [Effect || {answer, _, _, _, _} = Effect <- Effects],
     Announced = announce(Id, lists:foldl(Perform, Checked, Effects -- Answers)),
