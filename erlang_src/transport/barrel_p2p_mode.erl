@@ -14,7 +14,7 @@
 
 %% API
 -export([situation/0, is_production/0, is_development/0, is_task/0, is_deployed/0]).
--export([min_members/0, relax/1]).
+-export([min_members/0, quorum/1, relax/1]).
 
 -export_type([situation/0]).
 
@@ -78,6 +78,14 @@ min_members() ->
         {development, _} -> 1;
         {production, false} -> majority;
         {_, _} -> barrel_p2p_config:get(min_members)
+    end.
+
+%% @doc Returns the option `quorum' that is in effect. Development ignores a given one.
+-spec quorum(Options :: map()) -> none | majority | pos_integer().
+quorum(Options) ->
+    case is_development() of
+        true -> none;
+        false -> maps:get(quorum, Options, majority)
     end.
 
 %% @doc In development, removes the options that wait for other nodes.
