@@ -77,7 +77,7 @@ keep_busy() ->
     add_until_error(Long ++ Short).
 
 add_until_error([]) ->
-    _ = barrel_p2p_queue:add(jobs, replaced, {replace, 3}),
+    _ = barrel_p2p_queue:add(jobs, replaced, {replace, 3}, #{copies => 1}),
     ok;
 add_until_error([{WorkMs, DelayMs} | Later]) ->
     case add({sleep, WorkMs}, DelayMs) of
@@ -120,7 +120,7 @@ work({sleep, Ms}, _Attempt) ->
 work({replace, 0}, _Attempt) ->
     ok;
 work({replace, Times}, _Attempt) ->
-    _ = barrel_p2p_queue:add(jobs, replaced, {replace, Times - 1}),
+    _ = barrel_p2p_queue:add(jobs, replaced, {replace, Times - 1}, #{copies => 1}),
     timer:sleep(?LONG_JOB_MS div 3);
 work(fail_once, 1) ->
     {error, planned};

@@ -77,7 +77,7 @@ child_spec(singleton) ->
     barrel_p2p_singleton:child_spec(#{name => singleton, start => Start, quorum => majority});
 child_spec(plain_singleton) ->
     Start = {shop_child, start_link, [plain_singleton, 0]},
-    barrel_p2p_singleton:child_spec(#{name => plain_singleton, start => Start});
+    barrel_p2p_singleton:child_spec(#{name => plain_singleton, start => Start, quorum => none});
 child_spec(ring) ->
     barrel_p2p_shard_children:child_spec(#{
         ring => ring,

@@ -37,7 +37,7 @@ set_bad() ->
     shop:in_parallel(fun(Work) -> set(Work, 2000, ?OPTIONS) end, Works).
 
 set(Work, DelayMs, Options) ->
-    Set = fun(Id) -> barrel_p2p:remind_after(Id, DelayMs, Work, Options) end,
+    Set = fun(Id) -> barrel_p2p:remind_after(Id, DelayMs, Work, Options#{copies => 1}) end,
     shop_journal:request({reminder, #{work => Work, delay => DelayMs}}, Set).
 
 %% @doc Returns the stored reminders that run once.
