@@ -30,7 +30,7 @@ start_work() ->
         barrel_p2p_singleton:child_spec(#{name => single, start => {?MODULE, start_child, [0]}}),
         barrel_p2p_shard_children:child_spec(#{ring => ring, start => {?MODULE, start_child, []}}),
         barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}),
-        barrel_p2p_entity:child_spec(#{name => counters, module => ?COUNTER})
+        barrel_p2p_entity:child_spec(#{name => counters, module => ?COUNTER, store => memory})
     ],
     lists:foreach(fun(Spec) -> {ok, _} = supervisor:start_child(kernel_safe_sup, Spec) end, Specs).
 

@@ -271,7 +271,14 @@ with_a_map_kills_lose_no_acknowledged_update(Config) ->
 
 start(Config, Node, Options) ->
     true = run(Config, Node, fun() ->
-        Defaults = #{name => name(), module => test_entity, partitions => 4, shutdown => ?WAIT_MS, idle => infinity},
+        Defaults = #{
+            name => name(),
+            module => test_entity,
+            store => memory,
+            partitions => 4,
+            shutdown => ?WAIT_MS,
+            idle => infinity
+        },
         moves_SUITE:supervise(barrel_p2p_entity:child_spec(maps:merge(Defaults, Options)))
     end).
 

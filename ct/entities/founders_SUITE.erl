@@ -233,7 +233,7 @@ start_children() ->
     Hook = fun(_Step, _Id) -> ok end,
     Children = [
         barrel_p2p_entity:child_spec(Entities#{name => map, store => {map, states}}),
-        barrel_p2p_entity:child_spec(Entities#{name => memory}),
+        barrel_p2p_entity:child_spec(Entities#{name => memory, store => memory}),
         barrel_p2p_singleton:child_spec(#{name => one, start => {test_counter, start_link, [Hook, one]}}),
         barrel_p2p_shard_children:child_spec(#{ring => ring, partitions => 4, start => {test_counter, start_link, [Hook]}})
     ],

@@ -57,7 +57,8 @@ end_per_suite(_Config) ->
 
 start_worker_and_entity() ->
     {ok, Worker} = barrel_p2p_queue:start_link(#{queue => jobs, run => {barrel_p2p_queue_tests, run}}),
-    {ok, Host} = barrel_p2p_entity:start_link(#{name => carts, module => test_entity, partitions => 1, idle => infinity}),
+    Carts = #{name => carts, module => test_entity, store => memory, partitions => 1, idle => infinity},
+    {ok, Host} = barrel_p2p_entity:start_link(Carts),
     lists:foreach(fun erlang:unlink/1, [Worker, Host]),
     barrel_p2p_entity:call(carts, key, add, ?SOON).
 

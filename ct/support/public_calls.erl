@@ -458,7 +458,7 @@ kept_states(_) ->
     ok = call(barrel_p2p_shard_children, discard_state, [ring, all]).
 
 entities(_) ->
-    Options = #{name => carts, module => compat_callbacks, partitions => 4},
+    Options = #{name => carts, module => compat_callbacks, store => memory, partitions => 4},
     #{id := _} = call(barrel_p2p_entity, child_spec, [Options]),
     {error, _} = call(barrel_p2p_entity, start_link, [Options#{colour => red}]),
     {ok, Host} = call(barrel_p2p_entity, start_link, [Options]),

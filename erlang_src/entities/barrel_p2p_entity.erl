@@ -20,14 +20,15 @@
 %%% Add the entities to a supervisor on each node that may run them. Call a key from any node:
 %%%
 %%% ```
-%%% Spec = barrel_p2p_entity:child_spec(#{name => baskets, module => basket}),
+%%% Options = #{name => baskets, module => basket, store => {map, baskets}},
+%%% Spec = barrel_p2p_entity:child_spec(Options),
 %%% {ok, _} = supervisor:start_child(MySupervisor, Spec),
 %%% ok = barrel_p2p_entity:call(baskets, 42, {add, apple}, 15000),
 %%% [apple] = barrel_p2p_entity:call(baskets, 42, items, 15000).
 %%% '''
 %%%
 %%% A key starts at its first request, and stops when it is idle. Its state outlasts that stop, a
-%%% crash and a move to another node. With a `store' it also outlasts the kill of its node. See
+%%% crash and a move to another node. Unless its `store' is `memory', it also outlasts a kill. See
 %%% <a href="concepts-entities.md">docs/concepts/entities.md</a>.
 %%%
 %%% == Callbacks ==
@@ -133,7 +134,7 @@
 }.
 %% Times are in milliseconds.
 %% <ul>
-%% <li>`store' is `memory' by default.</li>
+%% <li>`store' must be given, except in the mode `development', where it is `memory' by default.</li>
 %% <li>`reads': with Raft or a module as the store it is `confirmed'. A call that changes nothing then waits
 %% until the store has confirmed the state, and a cast waits for that before it runs. With `local' the entity
 %% does not wait, and its state may be old. `memory' and maps have only `local'.</li>
@@ -196,6 +197,7 @@ child_spec(Options) ->
     Reason ::
         {invalid_option, term()}
         | {missing_option, name | module}
+        | {missing_option, store, Remedy :: binary()}
         | {missing_callback, mfa()}
         | {missing_dependency, ra, Remedy :: binary()}
         | {unsafe_dependency, ra, Cause :: binary(), Remedy :: binary()}

@@ -21,13 +21,16 @@
 }.
 
 -define(DEFAULTS, #{
-    store => memory,
-    reads => local,
     idle => 120000,
     start_timeout => 10000,
     shutdown => 5000,
     partitions => 256
 }).
+-define(STORE_REMEDY, <<
+    "outside the mode development, say where the states are kept. Set the option store to "
+    "{BarrelP2P.EctoStore, Repo} for PostgreSQL, to {raft, Group}, to {map, Name}, "
+    "or to memory, which loses the states of a node that is killed"
+>>).
 %% Sums of the limits must fit a timer.
 -define(MAX_LIMIT_MS, (1 bsl 30)).
 
@@ -36,23 +39,36 @@
     Reason ::
         {invalid_option, term()}
         | {missing_option, name | module}
+        | {missing_option, store, Remedy :: binary()}
         | {missing_callback, mfa()}
         | barrel_p2p_raft_dependency:reason().
 parse(Given) ->
     case barrel_p2p_options:to_map(Given) of
-        #{name := _, module := _} = Options -> check_values(maps:merge(defaults(Options), Options));
+        #{name := _, module := _} = Options -> require_store(Options);
         #{name := _} -> {error, {missing_option, module}};
         #{} -> {error, {missing_option, name}};
         Invalid -> {error, {invalid_option, Invalid}}
     end.
 
-defaults(#{store := Store}) -> maps:put(reads, barrel_p2p_entity_adapter:default_reads(Store), ?DEFAULTS);
-defaults(#{}) -> ?DEFAULTS.
+require_store(#{store := Store} = Options) ->
+    Defaults = maps:put(reads, barrel_p2p_entity_adapter:default_reads(Store), ?DEFAULTS),
+    check_values(maps:merge(Defaults, Options));
+require_store(Options) ->
+    case barrel_p2p_mode:is_development() of
+        true ->
+            require_store(Options#{store => memory});
+        false ->
+            %% the key may be misspelled
+            _ = barrel_p2p_options:warn_unknown(subject(), Options),
+            {error, {missing_option, store, ?STORE_REMEDY}}
+    end.
+
+subject() ->
+    {"barrel_p2p_entity:start_link", [name, module, store, reads | maps:keys(?DEFAULTS)]}.
 
 check_values(#{name := Name, store := Store} = Given) ->
     Options = Given#{store := barrel_p2p_entity_adapter:substitute(Name, Store)},
-    Subject = {"barrel_p2p_entity:start_link", [name, module | maps:keys(?DEFAULTS)]},
-    case barrel_p2p_options:check(Subject, fun(Option) -> is_option(Option, Store) end, Options) of
+    case barrel_p2p_options:check(subject(), fun(Option) -> is_option(Option, Store) end, Options) of
         ok -> check_callbacks(adjust_reads(Options));
         {error, _} = Error -> Error
     end.

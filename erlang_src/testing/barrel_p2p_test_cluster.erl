@@ -96,8 +96,8 @@
 %% <li>`profile': `drop_in' gives the nodes the flags of the installer, and so a full mesh. They also get
 %% the configuration of the applications in this VM, except `kernel', and except the directories,
 %% addresses, contacts, credentials and `voters' of `barrel_p2p'. In place of the mode `development'
-%% they get `production', and they do get `min_members'. So a test that
-%% stops all nodes must restart enough of them. Your `vm.args' is not read. The default is a partial mesh
+%% they get `production', and they do get `min_members'. So entities need their `store', and a test
+%% that stops all nodes must restart enough of them. Your `vm.args' is not read. The default is a partial mesh
 %% without that configuration, in which `global' is local to each node.</li>
 %% <li>`name': the prefix of the node names. The default gives `node01@127.0.0.1' and so on.</li>
 %% <li>`dir': the directory for all files. The default is a temporary one, which is removed when the

@@ -31,7 +31,7 @@ a_refused_key_keeps_its_error() ->
         {persit, persist, fun(Wrong) -> barrel_p2p_map:new(map, Wrong) end},
         {evry, every, fun(Wrong) -> barrel_p2p_reminder:remind(key, 0, payload, Wrong) end},
         {concurency, concurrency, fun barrel_p2p_queue:start_link/1},
-        {idel, idle, fun(Wrong) -> barrel_p2p_entity:start_link(Wrong#{name => n, module => m}) end},
+        {idel, idle, fun(Wrong) -> barrel_p2p_entity:start_link(Wrong#{name => n, module => m, store => memory}) end},
         {shutdwn, shutdown, fun(Wrong) -> barrel_p2p_singleton:start_link(maps:merge(Child#{name => n}, Wrong)) end},
         {rng, ring, fun(Wrong) -> barrel_p2p_shard_children:start_link(maps:merge(Child, Wrong)) end}
     ],

@@ -58,7 +58,8 @@ a_reminder_is_reported_when_it_fires() ->
 
 entities_report_failures_and_counts() ->
     attach(fun(_) -> ok end),
-    {ok, Host} = barrel_p2p_entity:start_link(#{name => carts, module => test_entity, partitions => 1}),
+    Carts = #{name => carts, module => test_entity, store => memory, partitions => 1},
+    {ok, Host} = barrel_p2p_entity:start_link(Carts),
     ?assertExit(_, barrel_p2p_entity:call(carts, key, crash, infinity)),
     0 = barrel_p2p_entity:call(carts, key, get, infinity),
     ?assertMatch({#{failures := 1}, #{key := key, step := call, reason := <<"on_purpose">>}}, event([entity, failure])),

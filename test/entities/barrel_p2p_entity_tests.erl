@@ -18,6 +18,7 @@ entities_test_() ->
     Cases = [
         fun each_key_has_its_own_otp_process/0,
         fun wrong_options_are_named/0,
+        fun only_development_has_a_default_store/0,
         fun a_wrong_result_names_its_callback/0,
         fun results_are_those_of_a_gen_server/0,
         fun a_slow_start_delays_only_its_key/0,
@@ -92,7 +93,8 @@ each_key_has_its_own_otp_process() ->
     ?assertFails(noproc, barrel_p2p_entity:call(unknown, 1, add, 10)).
 
 wrong_options_are_named() ->
-    Start = fun(Options) -> barrel_p2p_entity:start_link(Options ++ [{name, name}, {module, test_entity}]) end,
+    Required = [{name, name}, {module, test_entity}, {store, memory}],
+    Start = fun(Options) -> barrel_p2p_entity:start_link(Options ++ Required) end,
     Invalid = [{idle, 0}, {store, disk}, {store, {map, "carts"}}, {name, default}, {partitions, 0}, {idel, 1}],
     ?assertEqual({error, {invalid_option, {reads, confirmed}}}, Start([{reads, confirmed}])),
     _ = [?assertEqual({error, {invalid_option, Option}}, Start([Option])) || Option <- Invalid],
@@ -100,6 +102,21 @@ wrong_options_are_named() ->
     ?assertEqual({error, {missing_callback, {typo, init, 2}}}, Start([{module, typo}])),
     ?assertEqual({error, {missing_callback, {lists, load, 2}}}, Start([{store, {lists, []}}])),
     ?assertEqual({error, {already_started, start(#{})}}, Start([])).
+
+only_development_has_a_default_store() ->
+    Start = fun() -> barrel_p2p_entity:start_link(#{name => name, module => test_entity}) end,
+    {error, {missing_option, store, Remedy}} = Start(),
+    Choices = ["EctoStore", "{raft, Group}", "{map, Name}", "memory"],
+    ?assertEqual([], [Choice || Choice <- Choices, string:find(Remedy, Choice) =:= nomatch]),
+    try
+        ok = application:set_env(barrel_p2p, mode, production),
+        ?assertEqual({error, {missing_option, store, Remedy}}, Start()),
+        ok = application:set_env(barrel_p2p, mode, development),
+        {ok, _} = Start(),
+        ?assertMatch([#{store := memory}], barrel_p2p_entity_stats:specs())
+    after
+        application:unset_env(barrel_p2p, mode)
+    end.
 
 a_wrong_result_names_its_callback() ->
     start(#{}),
@@ -616,7 +633,7 @@ a_refused_start_frees_its_name_before_its_process_exits() ->
 %%%===================================================================
 
 start(Options) ->
-    Defaults = #{name => name, module => test_entity, partitions => 1, shutdown => ?WAIT_MS},
+    Defaults = #{name => name, module => test_entity, store => memory, partitions => 1, shutdown => ?WAIT_MS},
     {ok, Host} = barrel_p2p_entity:start_link(maps:merge(Defaults, Options)),
     Host.
 

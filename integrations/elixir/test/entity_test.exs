@@ -10,7 +10,7 @@ defmodule BarrelP2P.EntityTest do
     # An alias must not change the code that `use` adds.
     alias String, as: BarrelP2P, warn: false
     @idle :timer.minutes(5)
-    use Entity, name: {:custom, 1}, module: Counter, idle: @idle, partitions: 2
+    use Entity, name: {:custom, 1}, module: Counter, store: :memory, idle: @idle, partitions: 2
 
     def child_spec(options), do: %{super(options) | id: :custom}
 
@@ -34,19 +34,35 @@ defmodule BarrelP2P.EntityTest do
     def merge(_key, ours, theirs), do: MapSet.union(ours, theirs)
   end
 
+  defmodule Storeless do
+    use BarrelP2P.Entity
+
+    @impl true
+    defdelegate init(key, saved), to: Counter
+    @impl true
+    defdelegate handle_call(request, from, state), to: Counter
+  end
+
   setup do
     :ok = :barrel_p2p_shard_children.discard_state(Counter, :all)
   end
 
   describe "use" do
     test "the name and the module default to the module" do
-      assert options(Counter.child_spec([])) == %{name: Counter, module: Counter, partitions: 8}
+      assert options(Counter.child_spec([])) ==
+               %{name: Counter, module: Counter, store: :memory, partitions: 8}
     end
 
     test "the options of the supervisor override those of use, as a list or a map" do
       for given <- [[partitions: 4], %{partitions: 4}] do
         assert options(Custom.child_spec(given)) ==
-                 %{name: {:custom, 1}, module: Counter, idle: 300_000, partitions: 4}
+                 %{
+                   name: {:custom, 1},
+                   module: Counter,
+                   store: :memory,
+                   idle: 300_000,
+                   partitions: 4
+                 }
       end
     end
 
@@ -66,6 +82,12 @@ defmodule BarrelP2P.EntityTest do
 
       start_supervised!(Tags)
       assert Tags.call(:key, :get) == [1, 2]
+    end
+
+    test "the store must be given, in use or in the supervisor" do
+      assert {:error, {{:missing_option, :store, _remedy}, _}} = start_supervised(Storeless)
+      start_supervised!({Storeless, store: :memory})
+      assert Storeless.call(:key, :get) == 0
     end
 
     test "a wrong option is named" do

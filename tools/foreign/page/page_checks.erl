@@ -273,7 +273,7 @@ join_group(Group) ->
     barrel_p2p_pg:join(chat, Group, whereis(init)).
 
 start_entities(Name) ->
-    {ok, Host} = barrel_p2p_entity:start_link(#{name => Name, module => ?MODULE, partitions => 1}),
+    {ok, Host} = barrel_p2p_entity:start_link(#{name => Name, module => ?MODULE, store => memory, partitions => 1}),
     true = unlink(Host),
     barrel_p2p_entity:call(Name, key, ping, 30000).
 

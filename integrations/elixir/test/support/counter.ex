@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 defmodule Counter do
   @moduledoc "An entity for the tests. The nodes of a test cluster cannot load a test file."
-  use BarrelP2P.Entity, partitions: 8
+  use BarrelP2P.Entity, store: :memory, partitions: 8
 
   @impl true
   def init(_key, :new), do: {:ok, 0}
