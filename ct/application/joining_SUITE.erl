@@ -25,7 +25,8 @@ all() ->
         nodes_that_all_drain_report_their_last_copies,
         a_stale_node_waits_for_the_members_that_it_remembers,
         a_refused_node_does_not_work,
-        a_node_does_nothing_until_it_has_seen_min_members
+        a_node_does_nothing_until_it_has_seen_min_members,
+        only_work_waits_for_a_silent_contact
     ] ++ [a_member_that_opens_a_persistent_map_late_is_awaited || prove:is_full()].
 
 %%%===================================================================
@@ -170,6 +171,38 @@ a_node_does_nothing_until_it_has_seen_min_members(Config) ->
     ?assertMatch({true, undefined, _, []}, cluster:run(B, View)),
     ok = cluster:stop(A, init_stop),
     cluster:await(B, fun() -> is_pid(whereis(job)) end, ?SOON).
+
+only_work_waits_for_a_silent_contact(Config) ->
+    Start = fun(Name, Contact) ->
+        Env = [?MAPS, {contact_nodes, [Contact]}],
+        Options = #{longnames => true, start_app => true, awaits_contact => true, env => Env},
+        cluster:start(?config(cluster, Config), Name, Options)
+    end,
+    Nodes = [Joined, Forced] = cluster:parallel([
+        fun() -> Start(joined, 'late@127.0.0.1') end,
+        fun() -> Start(forced, 'gone@127.0.0.1') end
+    ]),
+    lists:foreach(fun assert_has_maps_and_services/1, Nodes),
+    lists:foreach(fun(Node) -> ok = cluster:run(Node, fun start_singleton/0) end, Nodes),
+    Reason = {no_majority, {silent_contacts, [<<"late@127.0.0.1">>]}},
+    cluster:await_equal(Joined, {barrel_p2p, ready, []}, {error, [Reason]}, ?SOON),
+    _ = cluster:await_log(Joined, cluster:has_text(["none answers: late@127.0.0.1"]), ?SOON),
+    View = fun() -> {barrel_p2p_lifecycle:can_work(), whereis(job), findings()} end,
+    [?assertEqual({false, undefined, [start_awaits_majority]}, cluster:run(Node, View)) || Node <- Nodes],
+    {ok, #{without := [<<"gone@127.0.0.1">>]}} =
+        cluster:call(Forced, barrel_p2p_admin_cluster, force_start, [[], ?SOON]),
+    await_work(Start(late, 'late@127.0.0.1')),
+    Status = fun() -> {barrel_p2p:ready(), is_pid(barrel_p2p_singleton:whereis(job))} end,
+    [cluster:await_equal(Node, Status, {ok, true}, ?SOON) || Node <- Nodes].
+
+assert_has_maps_and_services(Node) ->
+    cluster:run(Node, fun() ->
+        ok = barrel_p2p:register_service(greeter),
+        ?assertEqual(self(), barrel_p2p:whereis_name(greeter)),
+        ok = barrel_p2p_map:await(?MAP, ?SOON),
+        ok = barrel_p2p_map:put(?MAP, key, value)
+    end),
+    cluster:await_equal(Node, {barrel_p2p, ready, []}, ok, ?SOON).
 
 %%%===================================================================
 %%% Internal

@@ -87,7 +87,7 @@ a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning(Config) ->
     await_unreachable(A, [warning], 0).
 
 a_missing_voter_outside_the_directory_is_shown_and_can_be_forgotten(Config) ->
-    [A, B] = start_cluster(2, [], Config),
+    [A, B] = start_cluster(2, [{min_members, 1}], Config),
     Entities = barrel_p2p_entity:child_spec(#{name => carts, module => test_entity, store => {map, states}}),
     start_child(A, Entities),
     await_voters(A, [A, B]),

@@ -87,6 +87,8 @@
     args => [string()],
     %% application environment
     env => [{atom(), term()}],
+    %% do not give a node without a mode `{min_members, 1}', with which it works alone after its search
+    awaits_contact => boolean(),
     kernel => [{atom(), term()}],
     %% `-sname undefined'
     dynamic => boolean(),
@@ -615,6 +617,7 @@ arguments(#{data := Data} = Cluster, Name, Opts) ->
     plain_arguments(Cluster, Name, Opts#{kernel => [{logger, [Handler]} | maps:get(kernel, Opts, [])]}).
 
 plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
+    Env = maps:get(env, Opts, []),
     Args = lists:append([
         %% rebar3 compiles the helpers of ct/ and of test/ into two directories
         ["-pa", library(Opts), "-pz", ebin(?MODULE), ebin(test_vm)],
@@ -627,10 +630,18 @@ plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
             false -> ["-dist_listen", "false"]
         end,
         flags("-kernel", [{connect_all, false}], maps:get(kernel, Opts, [])),
-        flags("-barrel_p2p", environment(Cluster) ++ timeouts(Cluster, Opts), maps:get(env, Opts, [])),
+        flags("-barrel_p2p", environment(Cluster) ++ timeouts(Cluster, Opts) ++ start_rule(Opts), Env),
         maps:get(args, Opts, [])
     ]),
     barrel_p2p_test_node:flags(maps:get(cookie, Opts, Cookie), barrel_p2p, Args).
+
+start_rule(#{awaits_contact := true}) ->
+    [];
+start_rule(Opts) ->
+    case lists:keymember(mode, 1, maps:get(env, Opts, [])) of
+        true -> [];
+        false -> [{min_members, 1}]
+    end.
 
 %% The system assigns the ports, so that concurrent runs on one machine do not collide.
 environment(#{controller := process} = Cluster) ->

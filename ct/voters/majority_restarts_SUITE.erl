@@ -200,6 +200,8 @@ a_silent_name_server_is_not_an_empty_answer(Config) ->
     cluster:await(A, HasFailed, ?WAIT_MS),
     assert_waits(A, unresolved, ["app.test"]),
     set_answer(Config, Dns, []),
+    assert_waits(A, contacts, ["app.test"]),
+    set_answer(Config, Dns, [1]),
     await_working([A]),
     assert_carts(A, []).
 

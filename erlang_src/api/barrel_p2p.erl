@@ -273,7 +273,8 @@
 %% <li>`searching': these contacts and remembered members may have the entries of this node's
 %% maps.</li>
 %% <li>`no_majority': with `{min_members, majority}', the node waits for these nodes. The subject is
-%% `voters', `contacts', `began_alone', `unresolved', `refusing', `unused_data' or `fetching'.</li>
+%% `voters', `contacts', `began_alone', `unresolved', `refusing', `unused_data' or `fetching'.
+%% Without `mode' and `min_members' it is `silent_contacts'.</li>
 %% <li>`syncing': the node fetches the members and services, or the entries of the listed maps.</li>
 %% <li>`disk': this node cannot save, or could not a moment ago, and other nodes take its work.</li>
 %% <li>`no_leases': the cluster has a candidate with a quorum, and this node cannot grant a lease
@@ -947,7 +948,8 @@ info() ->
 %%
 %% With `{min_members, majority}', a node in production, or one that has maps or work,
 %% is also unready while it waits for
-%% its cluster. Without that setting, contacts that do not answer are ignored. A contact that refuses
+%% its cluster. Without `mode' and that setting, a node with work is unready while no contact answers.
+%% With a number, contacts that do not answer are ignored. A contact that refuses
 %% the node is never ignored, and neither is a DNS name until one lookup of it has succeeded.
 -spec ready() -> ok | {error, [unready_reason(), ...]}.
 ready() ->

@@ -30,7 +30,7 @@
     incomplete := boolean(),
     %% addresses that belong to no member, and why the last attempt failed
     failed := [{address(), Reason :: term()}],
-    %% with `{min_members, majority}': what each name stood for in its last successful lookup
+    %% unless `min_members' is a number: what each name stood for in its last successful lookup
     contacts => #{name() => [node() | address()]}
 }.
 -type outcome() :: {ok, node()} | {error, Reason :: term()}.
@@ -205,15 +205,17 @@ run_round(Names, #state{round = Last, attempts = Before, status = Logged} = Stat
         failed => [{Address, Reason} || Address <- Open, #{Address := {_, {error, Reason}}} <- [Attempts]]
     },
     ok = log_changes(Logged, Status),
-    Counted = maybe_add_contacts(barrel_p2p_mode:min_members(), Found, Attempts, Status),
+    Counted =
+        case barrel_p2p_mode:min_members() =:= majority orelse barrel_p2p_mode:awaits_contact() of
+            true -> add_contacts(Found, Attempts, Status);
+            false -> Status
+        end,
     #state{round = Last + 1, attempts = Attempts, found = Found, resolved = Resolved, status = Counted}.
 
 %% An unreachable member keeps its addresses, so that its contact does not count as a further node.
-maybe_add_contacts(majority, Found, Attempts, Status) ->
+add_contacts(Found, Attempts, Status) ->
     Members = maps:merge(maps:from_list(list_announced(unreachable)), members_by_address(Attempts)),
-    Status#{contacts => maps:map(fun(_Name, Groups) -> to_contacts(lists:append(Groups), Members) end, Found)};
-maybe_add_contacts(_Number, _Found, _Attempts, Status) ->
-    Status.
+    Status#{contacts => maps:map(fun(_Name, Groups) -> to_contacts(lists:append(Groups), Members) end, Found)}.
 
 %% A name may list each node in both address families, of which only one works.
 to_contacts(Addresses, Members) ->

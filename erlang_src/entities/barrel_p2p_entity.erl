@@ -80,8 +80,8 @@
 %%%
 %%% == A node that starts alone ==
 %%%
-%%% This concerns `memory' and maps, without the mode `production'. A node that starts alone with an old
-%%% disk serves old states, and its updates conflict with newer ones. On a new node that cannot reach its
+%%% This concerns `memory' and maps, on a node without contacts or with `{min_members, 1}'. With an old
+%%% disk it serves old states, and its updates conflict with newer ones. On a new node that cannot reach its
 %%% contacts, every key looks new. The state that does not continue after a meeting is reported as lost.
 %%%
 %%% In a map, the states of a node that had never met another one lose each conflict. Of two such nodes,

@@ -19,7 +19,7 @@
 -export([departure/0, is_handing_over/0]).
 %% What it waits for
 -export([reasons/0, is_refused/0, is_outside/0, waits_for/0, missing_members/0, majority_wait/0]).
--export([older_nodes/0, awaited_upgrades/0]).
+-export([silent_contacts/0, older_nodes/0, awaited_upgrades/0]).
 -export([start_status/0, may_await_renewals/0]).
 %% Its joins
 -export([has_joined/0, left/0, contacts/0, failures/0, dns/0, has_silent_contacts/0, first_join_ms/0]).
@@ -138,6 +138,11 @@ missing_members() ->
 -spec majority_wait() -> barrel_p2p_lifecycle_machine:majority_wait() | none.
 majority_wait() ->
     query(fun barrel_p2p_lifecycle_machine:majority_wait/1, none).
+
+%% @doc Returns the contacts if the work of this node waits because none of them answers. Never raises.
+-spec silent_contacts() -> barrel_p2p_lifecycle_contacts:configured().
+silent_contacts() ->
+    query(fun barrel_p2p_lifecycle_machine:silent_contacts/1, []).
 
 %% @doc Returns how far the start of this node is.
 -spec start_status() -> barrel_p2p_lifecycle_machine:start_status().
@@ -282,9 +287,15 @@ to_search(_Situation) -> thorough.
 
 %% Unit tests and development shells share the configuration of a cluster, and can reach no voter.
 min_members(Naming) ->
-    case {barrel_p2p_mode:min_members(), Naming, barrel_p2p_endpoint:name(undefined)} of
-        {majority, named, undefined} -> 1;
-        {Setting, _, _} -> Setting
+    case {start_rule(), Naming, barrel_p2p_endpoint:name(undefined)} of
+        {Rule, named, undefined} when Rule =:= majority; Rule =:= a_contact -> 1;
+        {Rule, _, _} -> Rule
+    end.
+
+start_rule() ->
+    case barrel_p2p_mode:awaits_contact() of
+        true -> a_contact;
+        false -> barrel_p2p_mode:min_members()
     end.
 
 %% Fails if another process has replaced the row since it had this version.

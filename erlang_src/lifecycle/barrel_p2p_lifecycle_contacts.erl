@@ -7,6 +7,7 @@
 %% Changing
 -export([new/1, handle_event/2, set_named/2, forget_dials/1, forget_outcomes/1]).
 %% Reading
+-export([configured/1, names_only_itself/1]).
 -export([reasons/1, outcome/1, sought/1, remembered/1, unmet/1, failures/1, failed/1, dns/1]).
 -export([is_dialling/1, is_syncing/1, is_settled/1, refusals/1, refusing/1, brings_refusal/1, has_older/1]).
 
@@ -152,6 +153,24 @@ outcome(Contacts) ->
         {false, []} when not Contacts#contacts.has_seen_member -> all_failed;
         {false, _} -> open
     end.
+
+%% @doc Returns the contacts.
+-spec configured(contacts()) -> configured().
+configured(#contacts{configured = Configured}) ->
+    Configured.
+
+%% @doc Whether the contacts are known to stand for no other node. Valid until the node meets a member.
+%% A name without an address stands for a node that is down.
+-spec names_only_itself(contacts()) -> boolean().
+names_only_itself(#contacts{configured = []}) ->
+    true;
+names_only_itself(#contacts{dns = #{incomplete := false, contacts := Found}} = Contacts) ->
+    names(Contacts) =:= [] andalso lists:all(fun is_one_known_node/1, maps:values(Found));
+names_only_itself(#contacts{}) ->
+    false.
+
+is_one_known_node([NodeOrAddress]) -> is_atom(NodeOrAddress);
+is_one_known_node(_Behind) -> false.
 
 %% @doc Returns the contacts and the remembered members, sorted.
 -spec sought(contacts()) -> configured().

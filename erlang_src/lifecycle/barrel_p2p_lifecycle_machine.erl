@@ -24,6 +24,9 @@
 %%% Each step from `applying' to `fetching' begins an <em>epoch</em>, in which every map has a first
 %%% sync. The <em>role</em> is what the node may do. It outlasts a return to an earlier phase, so that
 %%% running work goes on. Any host can send a refusal, so a `refused' node keeps its work too.
+%%%
+%%% A number for `min_members', or the rule `a_contact', holds back only the role. The node passes
+%%% the phases all the same, so that its maps work. The rule `majority' holds back the epoch too.
 -module(barrel_p2p_lifecycle_machine).
 
 %% API
@@ -31,6 +34,7 @@
 -export([state/1, can_work/1, can_start/1, epoch/1, drain_cause/1, has_joined/1, left/1]).
 -export([departure/1, is_handing_over/1, first_join_deadline/1]).
 -export([reasons/1, waits_for/1, missing_members/1, start_status/1, majority_wait/1]).
+-export([silent_contacts/1]).
 -export([was_ready/2, may_await_renewals/1, contacts/1, older_nodes/1, awaited_upgrades/1]).
 
 -export_type([machine/0, event/0, effect/0, state/0, reason/0, wait/0, start_status/0]).
@@ -72,6 +76,8 @@
     | {maps, Epoch :: pos_integer(), synced | unsynced}
     | {renewal, barrel_p2p_lifecycle_renewal:event()}
     | {majority, round(), reached | majority_wait()}
+    %% an operator lets the node work although its contacts are silent
+    | force_start
     | {token, valid | expiring | expired | revoked} | refused | admitted
     %% a caller begins or ends a stop or a leave
     | {leaving, 1 | -1}
@@ -112,7 +118,7 @@
     requests = 0 :: non_neg_integer(),
     %% What the node has of its cluster. With `nothing', the next member begins a sync.
     known = nothing :: nothing | a_member | entries,
-    min_members :: {Wanted :: pos_integer(), Seen :: [node()]} | enough
+    min_members :: {Wanted :: pos_integer(), Seen :: [node()]} | a_contact | enough
         | {majority, round(), reached | majority_wait()},
     contacts :: barrel_p2p_lifecycle_contacts:contacts(),
     %% The first dial sets this, once.
@@ -153,9 +159,10 @@
 %%%===================================================================
 
 %% @doc Returns the machine of an application that starts. The event `started' begins its search.
+%% With `a_contact' the node must meet one member, unless its contacts name no other node.
 -spec new(named | unnamed, Settings) -> machine() when
     Settings :: #{
-        min_members := pos_integer() | majority,
+        min_members := pos_integer() | majority | a_contact,
         search => search(),
         contacts := barrel_p2p_lifecycle_contacts:configured(),
         contact_retry_ms := pos_integer()
@@ -171,11 +178,12 @@ new(Naming, #{min_members := Min, contacts := Configured, contact_retry_ms := Re
     },
     case {Naming, Configured} of
         {unnamed, _} -> begin_epoch(Machine#machine{phase = unnamed});
-        {named, []} -> promote(leading, Machine);
+        {named, []} -> promote(leading, end_contact_wait(Machine));
         {named, _} -> Machine
     end.
 
 new_min_members(1) -> enough;
+new_min_members(a_contact) -> a_contact;
 new_min_members(majority) -> {majority, 1, {fetching, []}};
 new_min_members(Wanted) -> {Wanted, []}.
 
@@ -233,8 +241,9 @@ is_handing_over(#machine{drain = Cause, stop = Stop}) ->
 
 %% @doc Whether the node has joined its contacts or found none, and has not left.
 -spec has_joined(machine()) -> boolean().
-has_joined(#machine{phase = Phase, role = Role}) ->
-    lists:member(Role, [leading, working]) orelse lists:member(Phase, [waiting, fetching, complete]).
+has_joined(#machine{phase = Phase, role = Role} = Machine) ->
+    lists:member(Role, [leading, working]) orelse lists:member(Phase, [waiting, fetching, complete]) orelse
+        silent_contacts(Machine) =/= [].
 
 %% @doc Returns until when the first join may bring services, if a contact has neither synced nor
 %% failed. One sync is not enough, because that contact may be a new node too. The time may have passed.
@@ -289,6 +298,26 @@ missing_members(#machine{}) -> 0.
 -spec majority_wait(machine()) -> majority_wait() | none.
 majority_wait(#machine{min_members = {majority, _, {_, _} = Wait}}) -> Wait;
 majority_wait(#machine{}) -> none.
+
+%% @doc Returns the contacts if the rule `a_contact' holds this node back because none of them answers.
+%% Dials that have no outcome yet, and refusals, are other reasons.
+-spec silent_contacts(machine()) -> barrel_p2p_lifecycle_contacts:configured().
+silent_contacts(#machine{min_members = a_contact, known = nothing, contacts = Contacts} = Machine) ->
+    case has_found_nothing(Machine) of
+        true -> barrel_p2p_lifecycle_contacts:configured(Contacts);
+        false -> []
+    end;
+silent_contacts(#machine{}) ->
+    [].
+
+has_found_nothing(#machine{phase = searching, contacts = Contacts} = Machine) ->
+    barrel_p2p_lifecycle_contacts:outcome(Contacts) =:= all_failed andalso
+        barrel_p2p_lifecycle_contacts:refusals(Contacts) =:= [] andalso
+        not is_beside_older(Machine);
+has_found_nothing(#machine{phase = {applying, _}}) ->
+    true;
+has_found_nothing(#machine{phase = Phase}) ->
+    Phase =:= fetching orelse Phase =:= complete.
 
 %% @doc Returns how far the start is. The event `majority' answers `waiting'.
 -spec start_status(machine()) -> start_status().
@@ -378,6 +407,11 @@ transition(_Phase, Event, Now, #machine{epoch = {ended, _}} = Machine) when
     Event =:= started; Event =:= restarted; Event =:= closed
 ->
     search(Now, Machine);
+transition(_Phase, force_start, _Now, Machine) ->
+    case silent_contacts(Machine) of
+        [] -> Machine;
+        [_ | _] -> begin_without_contacts(Machine)
+    end;
 transition(_Phase, {node_up, Node}, Now, Machine) ->
     IsFirst = Machine#machine.known =:= nothing,
     case IsFirst orelse is_awaited(Node, Machine) orelse completes_min_members(Node, Machine) of
@@ -535,7 +569,7 @@ is_expected({Tag, _}) ->
 is_expected({Tag, _, _}) ->
     lists:member(Tag, [dialling, join_failed, majority, maps]);
 is_expected(Event) ->
-    lists:member(Event, [admitted, joined, leave, refused]).
+    lists:member(Event, [admitted, force_start, joined, leave, refused]).
 
 note_entries(#machine{known = a_member} = Machine) -> Machine#machine{known = entries};
 note_entries(Machine) -> Machine.
@@ -559,7 +593,8 @@ update_renewal(Event, Now, #machine{renewal = Before} = Machine) ->
 %%%===================================================================
 
 advance(Now, Before) ->
-    Machine = advance_phase(maybe_begin_first_join(Now, Before)),
+    Dialling = maybe_begin_first_join(Now, Before),
+    Machine = advance_phase(maybe_end_contact_wait(Dialling)),
     Redialling = keep_timer(redial, contacts_to_redial(Machine), Now + Machine#machine.redial_ms, Machine),
     keep_timer(renewal, unrenewed(Machine), Now + barrel_p2p_lifecycle_renewal:check_ms(), Redialling).
 
@@ -626,10 +661,11 @@ unrenewed(#machine{renewal = Renewal}) ->
     barrel_p2p_lifecycle_renewal:awaited(Renewal).
 
 contacts_to_redial(#machine{phase = Phase, contacts = Contacts} = Machine) ->
-    case {Phase, majority_wait(Machine)} of
-        {searching, none} -> barrel_p2p_lifecycle_contacts:refusing(Contacts);
-        {searching, _} -> barrel_p2p_lifecycle_contacts:failed(Contacts);
-        {waiting, {_, _}} -> barrel_p2p_lifecycle_contacts:failed(Contacts);
+    case {Phase, majority_wait(Machine), silent_contacts(Machine)} of
+        {_, _, [_ | _]} -> barrel_p2p_lifecycle_contacts:failed(Contacts);
+        {searching, none, []} -> barrel_p2p_lifecycle_contacts:refusing(Contacts);
+        {searching, _, []} -> barrel_p2p_lifecycle_contacts:failed(Contacts);
+        {waiting, {_, _}, []} -> barrel_p2p_lifecycle_contacts:failed(Contacts);
         _ -> []
     end.
 
@@ -666,8 +702,27 @@ add_member(_Node, Machine) ->
 %% Members count only when their entries are applied.
 accept_members(#machine{min_members = {Wanted, Seen}} = Machine) when length(Seen) + 1 >= Wanted ->
     Machine#machine{min_members = enough};
+accept_members(#machine{known = Known} = Machine) when Known =/= nothing ->
+    end_contact_wait(Machine);
 accept_members(Machine) ->
     Machine.
+
+%% A lookup, or a change of the setting, can show at any time that there is no other contact.
+maybe_end_contact_wait(#machine{min_members = a_contact, known = nothing, phase = Phase} = Machine) ->
+    case {barrel_p2p_lifecycle_contacts:names_only_itself(Machine#machine.contacts), Phase} of
+        {true, searching} -> end_contact_wait(Machine);
+        {true, _} when Phase =:= fetching; Phase =:= complete -> begin_without_contacts(Machine);
+        {_, _} -> Machine
+    end;
+maybe_end_contact_wait(Machine) ->
+    Machine.
+
+%% The node takes its roles in a new epoch.
+begin_without_contacts(Machine) ->
+    apply_entries(end_epoch(end_contact_wait(Machine))).
+
+end_contact_wait(#machine{min_members = a_contact} = Machine) -> Machine#machine{min_members = enough};
+end_contact_wait(Machine) -> Machine.
 
 %%%===================================================================
 %%% Effects
@@ -684,7 +739,7 @@ changes(Before, After) ->
     end.
 
 summarize(#machine{phase = Phase, role = Role, epoch = Epoch, leaving_callers = Callers} = Machine) ->
-    {Phase, Role, Epoch, Callers > 0, start_status(Machine)}.
+    {Phase, Role, Epoch, Callers > 0, start_status(Machine), silent_contacts(Machine)}.
 
 %% A driver that has just started has no timers.
 timer_changes(Event, Before, After) ->

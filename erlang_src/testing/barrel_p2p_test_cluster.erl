@@ -107,7 +107,7 @@
 %% charlists.</li>
 %% <li>`applications': the applications to start on each node after `barrel_p2p'.</li>
 %% <li>`join': whether the nodes join each other before {@link start/2} returns. The default is
-%% `true'.</li>
+%% `true'. They are then contacts of each other, so the work of a node that you restart alone waits.</li>
 %% <li>`carrier': the distribution carrier. The default is `barrel_p2p'.</li>
 %% <li>`timeout': the time limit of each step. The default is 60000.</li>
 %% <li>`owner': the cluster stops when this process exits.</li>

@@ -14,7 +14,7 @@
 
 %% API
 -export([situation/0, is_production/0, is_development/0, is_task/0, is_deployed/0]).
--export([min_members/0, quorum/1, relax/1]).
+-export([min_members/0, awaits_contact/0, quorum/1, relax/1]).
 
 -export_type([situation/0]).
 
@@ -87,6 +87,12 @@ quorum(Options) ->
         true -> none;
         false -> maps:get(quorum, Options, majority)
     end.
+
+%% @doc Whether a node with contacts begins its work only when it has met a member. That is the rule
+%% without `mode' and `min_members'.
+-spec awaits_contact() -> boolean().
+awaits_contact() ->
+    barrel_p2p_config:get(mode) =:= undefined andalso not barrel_p2p_config:configured(min_members).
 
 %% @doc In development, removes the options that wait for other nodes.
 -spec relax(Options :: map()) -> map().

@@ -10,7 +10,7 @@
 -module(barrel_p2p_coordination).
 
 %% API
--export([status/0, is_used/0, waits_for/0, count/1, counts/0]).
+-export([status/0, is_used/0, has_work/0, waits_for/0, count/1, counts/0]).
 -export([uses_leases/0, set_uses_leases/1, uses_majority/0, note_majority/0]).
 %% Internal
 -export([create_table/0, add_server/1, refresh/0, unsynced_maps/0, count_leaving/1, note_limit/0]).
@@ -43,8 +43,14 @@ status() ->
 %% @doc Whether the application on this node has a map, reminders, a candidate, a ring or entities.
 -spec is_used() -> boolean().
 is_used() ->
+    barrel_p2p_map_sup:pids() =/= [] orelse has_work().
+
+%% @doc Like {@link is_used/0}, but the maps of the application do not count.
+-spec has_work() -> boolean().
+has_work() ->
     IsUsed = fun(Server) -> erlang:function_exported(Server, is_used, 0) andalso Server:is_used() end,
-    barrel_p2p_map_sup:pids() =/= [] orelse lists:any(IsUsed, barrel_p2p_listeners:names(?MODULE)).
+    barrel_p2p_map_sup:find_table(?REMINDERS) =/= error orelse
+        lists:any(IsUsed, barrel_p2p_listeners:names(?MODULE)).
 
 %% @doc Whether a reachable node has a candidate with a quorum, or had one since the application started.
 -spec uses_leases() -> now | earlier | never.

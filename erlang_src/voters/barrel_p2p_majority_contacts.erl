@@ -94,20 +94,14 @@ list_found(Dns) ->
     Found = maps:get(contacts, Dns, #{}),
     [{Name, maps:get(Name, Found, [])} || Name <- barrel_p2p_contacts:unnamed()].
 
-%% A name without an address stands for a node that is down. Without a mode that does not hold for a
-%% single name, which may list only the nodes that are ready.
+%% A name without an address stands for a node that is down.
 check_answers([], [], _View) ->
-    wait_in_production([]);
-check_answers([], [{Name, []}], _View) ->
-    wait_in_production([label(Name)]);
+    case barrel_p2p_mode:is_production() of
+        true -> {contacts, []};
+        false -> enough
+    end;
 check_answers(Named, Found, #{members := Members, unannounced := Unannounced}) ->
     count(to_contacts(Named, Found), maps:keys(Members) ++ Unannounced, find_needed(Members)).
-
-wait_in_production(Missing) ->
-    case barrel_p2p_mode:is_production() of
-        true -> {contacts, Missing};
-        false -> enough
-    end.
 
 %% The other waiting nodes follow a founder, so a worker without a directory must wait for their sake.
 find_needed(Members) ->

@@ -12,7 +12,7 @@
 
 -record(log, {
     examine_at :: integer() | undefined,
-    logged :: {barrel_p2p_lifecycle_machine:majority_wait(), At :: integer()} | undefined
+    logged :: {barrel_p2p_majority:wait(), At :: integer()} | undefined
 }).
 
 -opaque log() :: #log{}.

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Explains the wait of `{min_members, majority}' for `ready', `doctor' and the log. Pure.
+%%% @doc Explains the wait of a starting node for its cluster, for `ready', `doctor' and the log. Pure.
 -module(barrel_p2p_majority_text).
 
 %% API
@@ -11,7 +11,7 @@
 -define(FORCE, "run barrel_p2p force-start on one node").
 
 %% @doc Returns what the node waits for, and what an operator can do.
--spec explain(barrel_p2p_lifecycle_machine:majority_wait()) ->
+-spec explain(barrel_p2p_majority:wait()) ->
     {What :: unicode:chardata(), Remedy :: unicode:chardata()}.
 explain({voters, []}) ->
     {"the node is no voter, and waits for a voter that works",
@@ -33,6 +33,12 @@ explain({contacts, Names}) ->
         "If a name has no address, add its DNS record; in Kubernetes "
         "its service needs publishNotReadyAddresses. "
         "If they are gone for good or have no data, " ?FORCE ", which founds a new, empty cluster"};
+explain({silent_contacts, Names}) ->
+    {["the node begins no singletons, entities or jobs, because its contacts may run them and "
+        "none answers: ", list(Names)],
+        "start one of them, or repair the network. In Kubernetes their service needs "
+        "publishNotReadyAddresses. If no other node runs, " ?FORCE ". "
+        "To always work alone after 15 s, set min_members to 1"};
 explain({began_alone, Names}) ->
     {["the node has only worked alone, and waits for its contacts, whose disks may have other data. "
         "It does not reach ", list(Names)],
@@ -55,7 +61,7 @@ explain({fetching, Names}) ->
         "none while they start or send. If this lasts, run barrel_p2p doctor there, or stop them"}.
 
 %% @doc Returns the same as a finding.
--spec finding(barrel_p2p_lifecycle_machine:majority_wait()) -> barrel_p2p_finding:finding().
+-spec finding(barrel_p2p_majority:wait()) -> barrel_p2p_finding:finding().
 finding({Subject, Names} = Wait) ->
     {What, Remedy} = explain(Wait),
     case Subject of

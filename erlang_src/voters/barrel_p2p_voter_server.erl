@@ -199,7 +199,14 @@ check(Event, StartEvent, State, Data) ->
             Checked = apply_event(Event, read_view(Data)),
             {next_state, waiting, keep_waiting(advance_start(StartEvent, Round, Dials, Checked))};
         {_State, _Status} ->
-            {next_state, running, apply_event(Event, read_view(end_start(Data)))}
+            {next_state, running, apply_event(Event, read_view(note_no_majority_wait(Data)))}
+    end.
+
+%% The wait for a contact has no steps in this process, but is logged in the same way.
+note_no_majority_wait(Data) ->
+    case barrel_p2p_lifecycle:silent_contacts() of
+        [] -> end_start(Data);
+        [_ | _] -> keep_waiting(Data)
     end.
 
 read_view(#data{driver = Driver, start = Start} = Data) ->

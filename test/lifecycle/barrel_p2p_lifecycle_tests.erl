@@ -80,6 +80,45 @@ contacts_and_remembered_members_are_awaited_for_15_seconds_test() ->
     ?assertEqual([{searching, [a@h, b@h]}], read(waits_for)),
     apply_entries(pass(1), 1).
 
+a_node_with_silent_contacts_has_its_maps_and_works_once_it_has_met_a_member_test() ->
+    start_with_silent_contact(),
+    ?assertEqual(lists:duplicate(720, {dial, [a@h]}), pass(3600000)),
+    ?assertEqual({joining, false, [a@h]}, {read(state), read(can_work), read(silent_contacts)}),
+    Effects = meet(b@h),
+    ?assertEqual({false, []}, {read(can_work), read(silent_contacts)}),
+    apply_entries(Effects, 2),
+    ?assertEqual(working, sync_maps()).
+
+an_operator_or_the_removal_of_the_contacts_ends_the_wait_for_them_test() ->
+    Check = fun(Event) ->
+        start_with_silent_contact(),
+        apply_entries(event(Event), 2),
+        ?assertEqual({working, []}, {sync_maps(), read(silent_contacts)})
+    end,
+    lists:foreach(Check, [force_start, {configured, []}]).
+
+a_node_without_contacts_awaits_none_test() ->
+    start([], a_contact, ?NO_DNS),
+    event({remembered, []}),
+    ?assertEqual(working, sync_maps()).
+
+a_name_is_awaited_unless_it_lists_only_this_node_test() ->
+    Name = {dns, "cluster.test", undefined},
+    Check = fun({Behind, State}) ->
+        start(["cluster.test"], a_contact, maps:put(contacts, #{Name => Behind}, ?NO_DNS)),
+        apply_entries(pass(15000), 1),
+        ?assertEqual({Behind, State}, {Behind, sync_maps()})
+    end,
+    lists:foreach(Check, [{[own@h], working}, {[], joining}, {[?ADDRESS], joining}, {[own@h, ?ADDRESS], joining}]).
+
+start_with_silent_contact() ->
+    start([a@h], a_contact, ?NO_DNS),
+    ?assertEqual({[], false}, {read(silent_contacts), read(has_joined)}),
+    event({join_failed, a@h, timeout}),
+    ?assertEqual({[a@h], true}, {read(silent_contacts), read(has_joined)}),
+    apply_entries(pass(15000), 1),
+    ?assertEqual(joining, sync_maps()).
+
 a_node_waits_and_dials_again_while_a_named_contact_refuses_it_test() ->
     start([a@h]),
     event({join_failed, a@h, ?CHANGED_KEY}),
@@ -291,7 +330,7 @@ work_begins_only_with_data_and_can_always_begin_test_() ->
 
 run_seed(Seed) ->
     _ = rand:seed(exsss, Seed),
-    start(choose([[], [a@h]]), choose([1, 2, majority]), ?NO_DNS),
+    start(choose([[], [a@h]]), choose([1, 2, majority, a_contact]), ?NO_DNS),
     lists:foreach(fun(_) -> apply_random_event(Seed) end, lists:seq(1, 40)),
     lists:foreach(fun event/1, [{token, valid}, admitted, {join, accepted}, joined, {node_up, a@h}]),
     [event({majority, Round, reached}) || Round <- lists:seq(1, 40)],
@@ -306,7 +345,7 @@ apply_random_event(Seed) ->
         {token, valid}, {token, valid}, {token, expired}, {remembered, []}, services_complete,
         {dialling, a@h, stranger}, {node_up, a@h}, {contact_joined, a@h, member},
         {join_failed, a@h, ?CHANGED_KEY}, {applied, Number}, {maps, Number, synced},
-        {majority, Number, reached}
+        {majority, Number, reached}, force_start
     ]),
     {Before, CouldWork} = {read(state), read(can_work)},
     event(Event),

@@ -13,7 +13,7 @@
 -type fact() ::
     barrel_p2p_coordination:wait()
     | barrel_p2p_lifecycle_machine:reason()
-    | {no_majority, barrel_p2p_lifecycle_machine:majority_wait(), used | unused}
+    | {no_majority, barrel_p2p_majority:wait(), used | unused}
     | {absent_voters, [binary()], barrel_p2p_doctor_voters:facts()}
     | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
 
@@ -36,7 +36,7 @@ waits([], Waits) -> lists:sublist(Waits, 1) ++ missing_members();
 waits(Majority, Waits) -> [Wait || {refused_by, _} = Wait <- Waits] ++ Majority.
 
 majority() ->
-    case {barrel_p2p_lifecycle:majority_wait(), barrel_p2p_majority:holds_up()} of
+    case {barrel_p2p_majority:find_wait(), barrel_p2p_majority:holds_up()} of
         {none, _} -> [];
         {Wait, none} -> [{no_majority, Wait, unused}];
         {_, Wait} -> [{no_majority, Wait, used}]
@@ -84,7 +84,7 @@ finding({no_majority, Wait, used}) ->
     barrel_p2p_majority_text:finding(Wait);
 finding({no_majority, Wait, unused}) ->
     {What, Remedy} = barrel_p2p_majority_text:explain(Wait),
-    Text = ["maps, rings, leaders and jobs would wait, but this node has none: ", What],
+    Text = [name_waiting(Wait), " would wait, but this node has none: ", What],
     barrel_p2p_finding:new(work_waits, notice, Text, ["none, unless you use those. Then ", Remedy], #{});
 finding({absent_voters, Names, Voters}) ->
     What = [
@@ -102,6 +102,10 @@ finding({min_members, Wanted, Missing}) ->
         #{min_members => Wanted}
     );
 finding({searching, _} = Wait) ->
-    barrel_p2p_finding:new(work_waits, notice, [?WAITS, barrel_p2p_ready:format_reason(Wait)], "none: after 15 s the node works alone", #{});
+    What = [?WAITS, barrel_p2p_ready:format_reason(Wait)],
+    barrel_p2p_finding:new(work_waits, notice, What, "none: the search ends after 15 s", #{});
 finding(Syncing) ->
     barrel_p2p_finding:new(work_waits, notice, [?WAITS, barrel_p2p_ready:format_reason(Syncing)], "none: they start when the sync has ended", #{}).
+
+name_waiting({silent_contacts, _}) -> "rings, leaders and jobs";
+name_waiting(_MajorityWait) -> "maps, rings, leaders and jobs".

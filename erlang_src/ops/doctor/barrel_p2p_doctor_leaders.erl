@@ -53,7 +53,7 @@ read_facts() ->
         members => length(barrel_p2p_voter_names:list()),
         granting => length(barrel_p2p_voter_roster:grantors()),
         voters => barrel_p2p_doctor_voters:facts(),
-        names => read_names(barrel_p2p_lifecycle:reasons(), barrel_p2p_lifecycle:majority_wait())
+        names => read_names(barrel_p2p_lifecycle:reasons(), barrel_p2p_majority:find_wait())
     }.
 
 %% No candidate takes office during the wait for renewals or for a majority, which have their own findings.
@@ -160,7 +160,7 @@ format_name(hidden) -> <<"a name that exceeds max_remote_atoms">>.
 
 describe(joining, Names) ->
     {leader_joining, notice, ["there is no leader for ", Names, ", because this node is still joining its contacts"],
-        "wait: this node takes office after its first sync, or after 15 s"};
+        "wait: this node takes office after its first sync"};
 describe(left, Names) ->
     {leader_left, warning,
         ["there is no leader for ", Names, ", because this node has left its cluster or is shut out"],
