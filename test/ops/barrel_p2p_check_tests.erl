@@ -155,6 +155,33 @@ a_generated_cookie_is_recognised_test() ->
     ?assertEqual([], ids((good())#{cookie := 'ABCDEFGHIJKLMNOPQRSt'})),
     ?assertEqual([], ids((good())#{cookie := 'ABCDEFGHIJKLMNOPQRSTU'})).
 
+production_refuses_clear_text_unless_a_carrier_is_named_test() ->
+    Tcp = (production())#{carrier_active := false},
+    ?assertEqual([clear_text], fatal_ids(Tcp#{proto_dist := error})),
+    Named = [["inet_tcp"], ["inet_tls"]],
+    ?assertEqual([[], []], [fatal_ids(Tcp#{proto_dist := {ok, [Carriers]}}) || Carriers <- Named]),
+    Moves = [["barrel_p2p", "inet_tcp"], ["inet_tcp", "barrel_p2p"]],
+    ?assertEqual([[], []], [fatal_ids((production())#{proto_dist := {ok, [Move]}}) || Move <- Moves]).
+
+production_refuses_a_guessable_cookie_as_its_only_secret_test() ->
+    Check = fun(Cookie) ->
+        Facts = (production())#{cookie := Cookie},
+        ?assertEqual({Cookie, [cookie_guessable], [cookie_guessable]}, {Cookie, ids(Facts), fatal_ids(Facts)}),
+        Others = [#{tokens_only => true}, #{cookie_only => false}, #{production => false}],
+        ?assertEqual([[], [], []], [fatal_ids(maps:merge(Facts, Other)) || Other <- Others])
+    end,
+    lists:foreach(Check, [my_app_cookie, my_application_cookie_2024, 'ABCDEFGHIJKLMNOPQRST', 'CHANGE_ME', '']).
+
+production_takes_the_cookies_of_the_installer_and_of_mix_test() ->
+    Mix = <<"Q7ZK4MXW2RBT5HNJ6YDC3FVLGA7PUE2SOI4KZ6XM5WRB3THNJ2YQ====">>,
+    Cookies = [barrel_p2p_install_cookie:random(), Mix, <<"my_app_9f2c4e7a1b8d3f6c0e5a2b7d4c9f1e8a">>],
+    ?assertEqual([[], [], []], [ids((production())#{cookie := binary_to_atom(Cookie)}) || Cookie <- Cookies]).
+
+a_missing_cookie_opens_only_the_carriers_of_otp_test() ->
+    Facts = (production())#{cookie := nocookie},
+    ?assertEqual([], fatal_ids(Facts)),
+    ?assertEqual([cookie_guessable], fatal_ids(Facts#{proto_dist := {ok, [["inet_tcp"]]}, carrier_active := false})).
+
 with_a_cluster_secret_no_cookie_matters_test() ->
     ?assertEqual([], ids((good())#{cookie := x, cluster_secret := true})).
 
@@ -226,6 +253,12 @@ good() ->
         min_members => 1,
         tokens_only => false
     }.
+
+production() ->
+    (good())#{production => true, cookie_only => true, cookie := 'Zr4nV8wq1LtXe6HbK0ydP3sMfA7uJc9G'}.
+
+fatal_ids(Facts) ->
+    [Id || #{id := Id, fatal := true} <- barrel_p2p_check:findings(Facts)].
 
 ids(Facts) ->
     [Id || #{id := Id} <- barrel_p2p_check:findings(Facts)].

@@ -8,7 +8,7 @@
 -module(barrel_p2p_install_cookie).
 
 %% API
--export([random/0, replace/1, is_guessable_in/1, has_guessable_flag/1]).
+-export([random/0, replace/1, is_guessable/1, is_guessable_in/1, has_guessable_flag/1]).
 
 %% The start-up check reports a shorter cookie.
 -define(MIN_LENGTH, 16).
@@ -63,7 +63,11 @@ find_guessable(Text, Pattern) ->
         nomatch -> []
     end.
 
-%% Short, a placeholder, or of the form of an application's name.
+%% @doc Whether a cookie is short, a placeholder, or of the form of an application's name. A node in
+%% production does not start with such a secret, so words beside a long random part do not count.
+-spec is_guessable(binary()) -> boolean().
 is_guessable(Cookie) ->
     Words = "(?i:cookie|secret|change|replace|password|example)|^[a-z.-]+$|^[a-z0-9]*_[a-z0-9_]*$",
-    byte_size(Cookie) < ?MIN_LENGTH orelse re:run(Cookie, Words) =/= nomatch.
+    RandomPart = "(?=[A-Za-z0-9]*[0-9][A-Za-z]+[0-9])[A-Za-z0-9]{24}",
+    byte_size(Cookie) < ?MIN_LENGTH orelse
+        (re:run(Cookie, Words) =/= nomatch andalso re:run(Cookie, RandomPart) =:= nomatch).
