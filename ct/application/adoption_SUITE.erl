@@ -80,7 +80,7 @@ a_release_without_a_name_works_only_after_it_has_joined(Config) ->
         args => ["-boot_var", "RELEASE_LIB", "lib"]
     }),
     restart_application(Task, [{contact_nodes, [A]}]),
-    await_text(Task, ["no node name", "stay local"]),
+    await_text(Task, ["no node name", "the use of maps"]),
     assert_no_work(Task),
     assert_job_results(Task, {error, not_distributed}),
     {ok, _} = cluster:call(Task, net_kernel, start, [[b, shortnames]]),

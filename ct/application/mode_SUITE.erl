@@ -20,6 +20,7 @@ suite() ->
 all() ->
     [
         production_needs_contacts_or_a_number,
+        production_refuses_a_guessable_cookie_until_its_remedy_is_followed,
         production_is_ready_only_in_its_cluster,
         production_stores_nothing_without_a_lasting_directory,
         production_without_a_name_fails_calls_at_once,
@@ -47,6 +48,18 @@ production_needs_contacts_or_a_number(Config) ->
     start(WithoutToken),
     cluster:await_equal(WithoutToken, {barrel_p2p, ready, []}, ok, ?WAIT_MS),
     ?assertNot(cluster:call(WithoutToken, barrel_p2p_lifecycle, can_work, [])).
+
+production_refuses_a_guessable_cookie_until_its_remedy_is_followed(Config) ->
+    Cluster = ?config(cluster, Config),
+    Options = #{cookie => "my_app_cookie"},
+    Running = cluster:start(Cluster, a, Options#{start_app => true}),
+    Node = cluster:start(Cluster, b, Options#{env => [{mode, production}, {min_members, 1}]}),
+    assert_refuses(Node, cookie_guessable),
+    Secret = barrel_p2p_install_cookie:random(),
+    ok = cluster:call(Running, application, set_env, [barrel_p2p, accepted_secrets, [Secret]]),
+    Env = [{cluster_secret, Secret}, {accepted_secrets, [cookie]}],
+    ok = cluster:call(Node, application, set_env, [[{barrel_p2p, Env}]]),
+    ?assertEqual(ok, cluster:call(start(Node), barrel_p2p, join, [Running, #{await => ?WAIT_MS}])).
 
 production_is_ready_only_in_its_cluster(Config) ->
     Hosts = [lists:concat(["127.0.0.1:", majority_nodes:port(Config, N)]) || N <- [1, 2, 3]],
@@ -130,12 +143,48 @@ assert_stores_nothing() ->
     ?assertMatch({ok, _}, barrel_p2p_map:new(cache)).
 
 production_without_a_name_fails_calls_at_once(Config) ->
-    Node = start_nameless(Config, [{mode, production}]),
+    Node = start_nameless(Config, [{mode, production}, {replicated_maps, [{prices, #{}}]}]),
     ok = compat_callbacks:start_entities(Node, carts, memory),
+    ok = compat_callbacks:start_entities(Node, orders, {map, order_states}),
     cluster:run(Node, fun() ->
         ?assertExit({not_distributed, _}, barrel_p2p_entity:call(carts, ada, items)),
-        ?assertExit({not_distributed, _}, barrel_p2p_singleton:call(billing, ping, infinity))
+        ?assertExit({not_distributed, _}, barrel_p2p_entity:call(orders, ada, items)),
+        ?assertExit({not_distributed, _}, barrel_p2p_entity:count(carts)),
+        ?assertExit({not_distributed, _}, barrel_p2p_singleton:call(billing, ping, infinity)),
+        assert_boots_in_a_task(),
+        Answered = [{Call, apply(M, F, A)} || {M, F, A} = Call <- list_calls_that_need_the_cluster()],
+        ?assertEqual([], [Answer || {_Call, Result} = Answer <- Answered, Result =/= {error, not_distributed}])
     end).
+
+%% A task often starts the whole application.
+assert_boots_in_a_task() ->
+    {ok, _} = barrel_p2p_map:new(stock),
+    ok = barrel_p2p_map:subscribe(stock),
+    ok = barrel_p2p:register_service(mailer),
+    ?assertEqual({ok, self()}, barrel_p2p:whereis_service(mailer)),
+    {ok, _} = barrel_p2p_pg:start(games),
+    ok = barrel_p2p_pg:join(games, table, self()),
+    {ok, follower} = barrel_p2p:lead(report).
+
+list_calls_that_need_the_cluster() ->
+    OfMap = [
+        {await, [0]}, {put, [tea, 1]}, {put, [tea, 1, #{}]}, {remove, [tea]}, {remove, [tea, #{}]},
+        {get, [tea]}, {keys, []}, {to_list, []}, {size, []}, {select, [[{'_', [], ['$_']}]]},
+        {fold, [fun(_Key, _Value, Acc) -> Acc end, 0]}, {delete_map, []}
+    ],
+    Publications = [[games, table, turn, #{via => Via}] || Via <- [direct, tree, prefer_tree]],
+    [{barrel_p2p_map, Function, [prices | Arguments]} || {Function, Arguments} <- OfMap] ++
+        [{barrel_p2p_pg, publish, Arguments} || Arguments <- [[games, table, turn] | Publications]] ++
+        [
+            {barrel_p2p_plumtree, broadcast, [evict, all]},
+            {barrel_p2p_replica, broadcast_custom, [cache, all]},
+            {barrel_p2p, lookup, [billing]},
+            {barrel_p2p, whereis_service, [billing]},
+            {barrel_p2p, leader, [report]},
+            {barrel_p2p, join, [a@localhost]},
+            {barrel_p2p_entity, stored_keys, [orders]},
+            {barrel_p2p_entity, losses, [orders]}
+        ].
 
 production_names_a_taken_port_and_a_readable_token(Config) ->
     Host = "127.0.0.91",

@@ -132,7 +132,6 @@ maps(_) ->
     ok = call(barrel_p2p, unsubscribe_map, [first]),
     ok = call(barrel_p2p, unsubscribe_map, [first, self()]),
     _ = call(barrel_p2p, map_put, [none, key, value]),
-    _ = call(barrel_p2p, map_get, [none, key]),
     {error, _} = call(barrel_p2p, map_put, [first, key, binary:copy(<<"x">>, 100000)]),
     ok = call(barrel_p2p, delete_map, [first]),
     {ok, _} = call(barrel_p2p_map, new, [fourth]),

@@ -554,9 +554,9 @@ unregister_service(Name) ->
     barrel_p2p_registry:unregister_service(Name).
 
 %% @doc Returns all entries with this name: at most one per node, the local one first.
--spec lookup(Name :: term()) -> {ok, [service_entry()]} | {error, not_found}.
+-spec lookup(Name :: term()) -> {ok, [service_entry()]} | {error, not_found | not_distributed}.
 lookup(Name) ->
-    barrel_p2p_registry:lookup(Name).
+    explain_absence(barrel_p2p_registry:lookup(Name)).
 
 %% @doc Returns the process that this node has registered under `Name'.
 -spec lookup_local(Name :: term()) -> {ok, pid()} | {error, not_found}.
@@ -573,7 +573,7 @@ list_services() ->
 %%
 %% Only during the first join of this node does it wait for an unknown name: until the name arrives or each
 %% contact has synced or failed, and at most until 2 seconds after that join began.
--spec whereis_service(Name :: term()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
+-spec whereis_service(Name :: term()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found | not_distributed}.
 whereis_service(Name) ->
     whereis_service(Name, #{}).
 
@@ -590,10 +590,10 @@ whereis_service(Name) ->
 %%   at random unless `strategy' is given. Keys that this node has no tag for are ignored.</dd>
 %% </dl>
 -spec whereis_service(Name :: term(), or_list(whereis_options())) ->
-    {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
+    {ok, pid()} | {ok, node(), pid()} | {error, not_found | not_distributed}.
 whereis_service(Name, Options) ->
     Subject = {"barrel_p2p:whereis_service", [retries, strategy, prefer]},
-    barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:warn_unknown(Subject, Options)).
+    explain_absence(barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:warn_unknown(Subject, Options))).
 
 %% @doc Applies the key `name_conflict' again to the `via' names that this node has kept beside an older holder. Call
 %% it on every node after a change of that key. It returns at once, and each decision is a `service_conflict' event.
@@ -699,18 +699,19 @@ map_put(Name, Key, Value) -> barrel_p2p_map:put(Name, Key, Value).
 -spec map_remove(barrel_p2p_map:name(), barrel_p2p_map:key()) -> ok | {error, barrel_p2p_map:error()}.
 map_remove(Name, Key) -> barrel_p2p_map:remove(Name, Key).
 
-%% @doc Reads a value from the copy on this node. Returns `not_found' also if the map is not open.
+%% @doc Reads a value from the copy on this node.
 %% See {@link barrel_p2p_map:get/2} for the error.
 -spec map_get(barrel_p2p_map:name(), barrel_p2p_map:key()) ->
-    {ok, barrel_p2p_map:value()} | not_found | {error, {disk, Text :: binary()}}.
+    {ok, barrel_p2p_map:value()} | not_found | {error, barrel_p2p_map:read_error() | {disk, Text :: binary()}}.
 map_get(Name, Key) -> barrel_p2p_map:get(Name, Key).
 
-%% @doc Returns all keys of a map, unordered, or `[]' if the map is not open.
--spec map_keys(barrel_p2p_map:name()) -> [barrel_p2p_map:key()].
+%% @doc Returns all keys of a map, unordered.
+-spec map_keys(barrel_p2p_map:name()) -> [barrel_p2p_map:key()] | {error, barrel_p2p_map:read_error()}.
 map_keys(Name) -> barrel_p2p_map:keys(Name).
 
-%% @doc Returns all keys of a map with their values, unordered, or `[]' if the map is not open.
--spec map_to_list(barrel_p2p_map:name()) -> [{barrel_p2p_map:key(), barrel_p2p_map:value()}].
+%% @doc Returns all keys of a map with their values, unordered.
+-spec map_to_list(barrel_p2p_map:name()) ->
+    [{barrel_p2p_map:key(), barrel_p2p_map:value()}] | {error, barrel_p2p_map:read_error()}.
 map_to_list(Name) -> barrel_p2p_map:to_list(Name).
 
 %% @doc Subscribes the calling process, see {@link subscribe_map/2}.
@@ -750,7 +751,7 @@ group_members(Group) -> barrel_p2p_pg:get_members(Group).
 
 %% @doc Sends `Message' unchanged to every member of a group. One copy travels to each node. `ok' does not confirm
 %% delivery. {@link barrel_p2p_pg:publish/4} takes options.
--spec publish(barrel_p2p_pg:group(), Message :: term()) -> ok | {error, not_started}.
+-spec publish(barrel_p2p_pg:group(), Message :: term()) -> ok | {error, not_started | not_distributed}.
 publish(Group, Message) -> barrel_p2p_pg:publish(Group, Message).
 
 %%%===================================================================
@@ -782,8 +783,8 @@ lead(Name, Options) -> barrel_p2p_leader:lead(Name, Options).
 resign(Name) -> barrel_p2p_leader:resign(Name).
 
 %% @doc Returns the leader of `Name' as this node sees it.
--spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader}.
-leader(Name) -> barrel_p2p_leader:leader(Name).
+-spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed}.
+leader(Name) -> explain_absence(barrel_p2p_leader:leader(Name)).
 
 %% @doc Whether the candidate of this node leads `Name'.
 -spec is_leader(Name :: term()) -> boolean().
@@ -1002,6 +1003,10 @@ set_log_level(Level) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% A task sees only its own processes, so it cannot tell that the cluster has none.
+explain_absence({error, _} = Absent) -> barrel_p2p_mode:unless_task(fun() -> Absent end);
+explain_absence(Found) -> Found.
 
 tags(Node) ->
     barrel_p2p_tags:to_user(barrel_p2p_member_tags:lookup(Node)).

@@ -78,14 +78,15 @@
 
 %% @doc Sends `{Tag, Payload}' to the subscribers on all members. `ok' does not confirm delivery. Errors:
 %% `busy' if too much data is queued on the links, `too_large' if the encoded message exceeds about 1 MiB,
-%% `not_listening' if the gossip node is not running.
--spec broadcast(Tag :: term(), Payload :: term()) -> ok | {error, busy | too_large | not_listening}.
+%% `not_listening' if the gossip node is not running, `not_distributed' in a task without a node name.
+-spec broadcast(Tag :: term(), Payload :: term()) ->
+    ok | {error, busy | too_large | not_listening | not_distributed}.
 broadcast(Tag, Payload) ->
     Message = {Tag, Payload},
     %% refuse a very large message without encoding it
     case barrel_p2p_term:is_larger(Message, ?MAX_BYTES) of
         true -> {error, too_large};
-        false -> send(term_to_binary(Message, [{minor_version, 2}]))
+        false -> barrel_p2p_mode:unless_task(fun() -> send(term_to_binary(Message, [{minor_version, 2}])) end)
     end.
 
 send(Body) ->

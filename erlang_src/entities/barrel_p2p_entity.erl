@@ -287,10 +287,12 @@ delete_self(Name, Key) ->
 whereis(Name, Key) ->
     unwrap(request(Name, Key, whereis, ?TIMEOUT_MS), whereis, [Name, Key]).
 
-%% @doc Returns the number of keys that have a process, on the nodes that answer within 5 s.
+%% @doc Returns the number of keys that have a process, on the nodes that answer within 5 s. Exits
+%% with `not_distributed' like {@link call/4}.
 -spec count(name()) -> non_neg_integer().
 count(Name) ->
-    barrel_p2p_entity_stats:count_in_cluster(Name).
+    Count = fun() -> {ok, barrel_p2p_entity_stats:count_in_cluster(Name)} end,
+    unwrap(barrel_p2p_mode:unless_task(Count), count, [Name]).
 
 %% @doc Returns the keys of entities whose store is a map, unordered, for a change of the store. It
 %% first fetches the writes of each reachable replica. The entities must run on this node.
@@ -304,8 +306,11 @@ stored_keys(Name) ->
 
 %% @doc Returns the losses that `barrel_p2p losses' lists, with their whole states, sorted by key. A map keeps
 %% them for a week, and `memory' for an hour. Other stores have none. The entities must run on this node.
--spec losses(name()) -> {ok, [loss()]} | {error, not_running}.
+-spec losses(name()) -> {ok, [loss()]} | {error, not_running | not_distributed}.
 losses(Name) ->
+    barrel_p2p_mode:unless_task(fun() -> list_losses(Name) end).
+
+list_losses(Name) ->
     case list_specs_named(Name) of
         [Spec] -> {ok, [maps:remove(entities, Loss) || Loss <- barrel_p2p_entity_losses:list(Spec)]};
         [] -> {error, not_running}

@@ -41,9 +41,9 @@
 -type group() :: term().
 -type publish_options() :: #{via => direct | tree | prefer_tree}.
 
--type publish_error() :: not_started | too_large | busy | not_listening.
-%% `not_started' means that the scope does not run on this node. The other errors come only from
-%% `tree'.
+-type publish_error() :: not_started | not_distributed | too_large | busy | not_listening.
+%% `not_started' means that the scope does not run on this node, and `not_distributed' that this VM is a
+%% task without a node name. The other errors come only from `tree'.
 
 -define(DEFAULT_SCOPE, pg).
 %% A larger message is not even encoded for the tree, whose limit is lower.
@@ -214,14 +214,14 @@ call(Scope, Request) -> gen_server:call(barrel_p2p_pg_scope:name(Scope), Request
 %%%===================================================================
 
 %% @equiv publish(pg, Group, Message, #{})
--spec publish(group(), Message :: term()) -> ok | {error, not_started}.
+-spec publish(group(), Message :: term()) -> ok | {error, not_started | not_distributed}.
 publish(Group, Message) ->
     publish(?DEFAULT_SCOPE, Group, Message).
 
 %% @equiv publish(Scope, Group, Message, #{})
--spec publish(scope(), group(), Message :: term()) -> ok | {error, not_started}.
+-spec publish(scope(), group(), Message :: term()) -> ok | {error, not_started | not_distributed}.
 publish(Scope, Group, Message) ->
-    publish_direct(Scope, Group, Message).
+    barrel_p2p_mode:unless_task(fun() -> publish_direct(Scope, Group, Message) end).
 
 %% @doc Sends `Message' as it is to every member of a group, once for each join. One copy travels to each node.
 %% That includes the members on draining nodes, which {@link get_members/2} omits. `ok' does not confirm delivery.
@@ -235,7 +235,11 @@ publish(Scope, Group, Message) ->
 -spec publish(scope(), group(), Message :: term(), barrel_p2p:or_list(publish_options())) -> ok | {error, publish_error()}.
 publish(Scope, Group, Message, Options) ->
     Subject = {"barrel_p2p_pg:publish", [via]},
-    case maps:fold(fun check_option/3, direct, barrel_p2p_options:warn_unknown(Subject, Options)) of
+    Via = maps:fold(fun check_option/3, direct, barrel_p2p_options:warn_unknown(Subject, Options)),
+    barrel_p2p_mode:unless_task(fun() -> publish_via(Via, Scope, Group, Message) end).
+
+publish_via(Via, Scope, Group, Message) ->
+    case Via of
         direct -> publish_direct(Scope, Group, Message);
         tree -> publish_tree(Scope, Group, Message);
         prefer_tree ->

@@ -39,10 +39,10 @@
 ]).
 %% Internal
 -export([request_remove/4, write_with_copies/3, put_and_request/4, await_writable/1, set_write_guard/1]).
--export([forward_event/1, gossip_started/1, begin_first_syncs/0]).
+-export([fold_local/3, forward_event/1, gossip_started/1, begin_first_syncs/0]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
--export_type([write_options/0, copies_error/0, await_error/0, limit/0]).
+-export_type([write_options/0, copies_error/0, await_error/0, read_error/0, limit/0]).
 
 -type name() :: atom().
 -type key() :: term().
@@ -75,6 +75,7 @@
 
 -type error() ::
     no_such_map
+    | not_distributed
     | too_large
     | too_deep
     | full
@@ -85,6 +86,8 @@
 %% The errors of a write.
 %% <ul>
 %% <li>`no_such_map': the map is not open, or was deleted or restarted during the call.</li>
+%% <li>`not_distributed': this VM is a task without a node name, such as `bin/my_app eval', and
+%% cannot reach the map of the cluster.</li>
 %% <li>`not_listening': the gossip node was restarting. The write may have been made.</li>
 %% <li>`too_large': key and value exceed 61 KiB encoded.</li>
 %% <li>`too_deep': more than 128 maps are nested in the key.</li>
@@ -109,7 +112,10 @@
 -type copies_error() :: timeout | {invalid_option, term()} | error().
 %% After `timeout' the write is not undone, and may still reach the other nodes.
 
--type await_error() :: timeout | no_such_map | {limit, limit()} | {disk, Text :: binary()}.
+-type read_error() :: no_such_map | not_distributed.
+%% See {@link error()}.
+
+-type await_error() :: timeout | read_error() | {limit, limit()} | {disk, Text :: binary()}.
 
 -type limit() :: full | logs | clock_ahead | slow_sync | registry.
 %% With `registry', a full registry or directory hides which nodes keep the map. With the others,
@@ -151,14 +157,14 @@ start_map(Name, Options) ->
 %% @doc Closes a map on this node and deletes it from the disk. Other nodes keep their copies.
 -spec delete_map(name()) -> ok | {error, error()}.
 delete_map(Name) ->
-    barrel_p2p_map_sup:stop_map(Name).
+    in_cluster(Name, fun() -> barrel_p2p_map_sup:stop_map(Name) end).
 
 %% @doc Waits until this node has the entries of the cluster, or has found that no other member keeps
 %% the map. `{limit, Limit}' is returned without a wait, for as long as the map is at that limit. With
 %% `{disk, Text}' the sync has ended, but the entries of this node's file are missing.
 -spec await(name(), timeout()) -> ok | {error, await_error()}.
 await(Name, Timeout) when Timeout =:= infinity; is_integer(Timeout), Timeout >= 0 ->
-    barrel_p2p_map_first_sync:await(Name, barrel_p2p_time:deadline(Timeout)).
+    in_cluster(Name, fun() -> barrel_p2p_map_first_sync:await(Name, barrel_p2p_time:deadline(Timeout)) end).
 
 %% @doc Writes a value, which supersedes every value of the key that this node has seen. Returns
 %% `invalid_value' if the validator rejects it, and `too_large' if key and value exceed 61 KiB encoded.
@@ -182,6 +188,9 @@ put(Name, Key, Value, Options) ->
     end.
 
 prepare_put(Name, Key, Value) ->
+    in_cluster(Name, fun() -> validate_put(Name, Key, Value) end).
+
+validate_put(Name, Key, Value) ->
     case barrel_p2p_map_sup:find(Name) of
         {ok, #{options := Options}} ->
             case barrel_p2p_map_settings:is_valid(Options, Value) of
@@ -203,7 +212,7 @@ encode_put(Key, Value) ->
 %% also removes an earlier value that this node has not fetched.
 -spec remove(name(), key()) -> ok | {error, error()}.
 remove(Name, Key) ->
-    case {encode_removed_key(Name, Key), await(Name, 0)} of
+    case {prepare_remove(Name, Key), await(Name, 0)} of
         {{ok, Bytes}, ok} -> write(Name, {remove, Bytes, if_present}, infinity);
         {{ok, Bytes}, {error, _}} -> write(Name, {remove, Bytes, always}, infinity);
         {{error, _} = Error, _} -> Error
@@ -214,10 +223,13 @@ remove(Name, Key) ->
 -spec remove(name(), key(), barrel_p2p:or_list(write_options())) ->
     ok | {error, copies_error()}.
 remove(Name, Key, Options) ->
-    case encode_removed_key(Name, Key) of
+    case prepare_remove(Name, Key) of
         {ok, Bytes} -> write_with_copies(Name, {remove, Bytes, always}, Options);
         {error, _} = Error -> Error
     end.
+
+prepare_remove(Name, Key) ->
+    in_cluster(Name, fun() -> encode_removed_key(Name, Key) end).
 
 %% A removal is a write, but a deep key that an earlier release has stored must stay removable.
 encode_removed_key(Name, Key) ->
@@ -229,23 +241,17 @@ encode_removed_key(Name, Key) ->
 check_key_size(Bytes) when byte_size(Bytes) >= ?MAX_BYTES -> {error, too_large};
 check_key_size(Bytes) -> {ok, Bytes}.
 
-%% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
-%% `persist' is being read or is unreadable, a missing key gives `{error, {disk, Text}}', because the
-%% file may contain it.
--spec get(name(), key()) -> {ok, value()} | not_found | {error, {disk, Text :: binary()}}.
+%% @doc Reads a value. While the file of a map with `persist' is being read or is unreadable, a
+%% missing key gives `{error, {disk, Text}}', because the file may contain it.
+-spec get(name(), key()) -> {ok, value()} | not_found | {error, read_error() | {disk, Text :: binary()}}.
 get(Name, Key) ->
-    %% The file state is read before the lookup, so a key that is loaded in between is not reported as missing.
-    case barrel_p2p_map_sup:find_table(Name) of
-        {ok, Table, File} ->
-            case {lookup(Table, Key), File} of
-                {not_found, read} -> not_found;
-                {not_found, reading} -> {error, {disk, <<"the file of the stores is not read yet">>}};
-                {not_found, {unreadable, Cause}} -> {error, {disk, Cause}};
-                {Found, _} -> Found
-            end;
-        error ->
-            not_found
-    end.
+    read(Name, fun(Table, File) -> to_read_result(lookup(Table, Key), File) end, not_found).
+
+%% The file state was read before the lookup, so a key that is loaded in between is not reported as missing.
+to_read_result(not_found, read) -> not_found;
+to_read_result(not_found, reading) -> {error, {disk, <<"the file of the stores is not read yet">>}};
+to_read_result(not_found, {unreadable, Cause}) -> {error, {disk, Cause}};
+to_read_result({ok, _} = Found, _File) -> Found.
 
 lookup(Table, Key) ->
     case find(Table, Key) of
@@ -260,43 +266,50 @@ lookup(Table, Key) ->
     end.
 
 find(Table, Key) ->
-    try ets:lookup(Table, Key) of
+    case ets:lookup(Table, Key) of
         [{_, Value}] -> {ok, Value};
         [] -> not_found
-    catch
-        %% the map was deleted
-        error:badarg -> not_found
     end.
 
-%% @doc Returns all keys, unordered, or `[]' if the map is not open. While the map's file is unreadable,
-%% keys that exist only in the file are missing.
--spec keys(name()) -> [key()].
+%% @doc Returns all keys, unordered. While the map's file is unreadable, keys that exist only in the
+%% file are missing.
+-spec keys(name()) -> [key()] | {error, read_error()}.
 keys(Name) ->
-    read(Name, fun(Table) -> ets:select(Table, [{{'$1', '_'}, [], ['$1']}]) end, []).
+    select(Name, [{{'$1', '_'}, [], ['$1']}]).
 
 %% @doc Like {@link keys/1}, but returns keys with their values.
--spec to_list(name()) -> [{key(), value()}].
+-spec to_list(name()) -> [{key(), value()}] | {error, read_error()}.
 to_list(Name) ->
-    read(Name, fun ets:tab2list/1, []).
+    read(Name, fun(Table, _File) -> ets:tab2list(Table) end, []).
 
 %% @doc Returns the number of {@link keys/1}, in constant time.
--spec size(name()) -> non_neg_integer().
+-spec size(name()) -> non_neg_integer() | {error, read_error()}.
 size(Name) ->
-    read(Name, fun barrel_p2p_ets:size/1, 0).
+    read(Name, fun(Table, _File) -> count_entries(Table) end, 0).
+
+%% Fails for a deleted table, as the other reads do.
+count_entries(Table) ->
+    case ets:info(Table, size) of
+        undefined -> error(badarg);
+        Size -> Size
+    end.
 
 %% @doc Folds over the entries in no particular order, without a copy of the whole map. `Fun' may write
-%% to the map. A key that is added or removed meanwhile may be missed. Returns `Initial' if the map is
-%% not open, or is deleted meanwhile.
--spec fold(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc.
+%% to the map. A key that is added or removed meanwhile may be missed. `no_such_map' is also the result
+%% if the map is deleted meanwhile.
+-spec fold(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc | {error, read_error()}.
 fold(Name, Fun, Initial) when is_function(Fun, 3) ->
-    Step = fun({Key, Value}, Acc) -> Fun(Key, Value, Acc) end,
-    read(Name, fun(Table) -> ets:foldl(Step, Initial, Table) end, Initial).
+    read(Name, to_fold(Fun, Initial), Initial).
 
-%% @doc Like `ets:select/2' over the tuples `{Key, Value}'. Returns `[]' if the map is not open, and
-%% raises `badarg' for an invalid match specification.
--spec select(name(), ets:match_spec()) -> [term()].
+to_fold(Fun, Initial) ->
+    Step = fun({Key, Value}, Acc) -> Fun(Key, Value, Acc) end,
+    fun(Table, _File) -> ets:foldl(Step, Initial, Table) end.
+
+%% @doc Like `ets:select/2' over the tuples `{Key, Value}'. Raises `badarg' for an invalid match
+%% specification.
+-spec select(name(), ets:match_spec()) -> [term()] | {error, read_error()}.
 select(Name, MatchSpec) ->
-    read(Name, fun(Table) -> ets:select(Table, MatchSpec) end, []).
+    read(Name, fun(Table, _File) -> ets:select(Table, MatchSpec) end, []).
 
 %% @doc Subscribes the calling process, see {@link subscribe/2}.
 -spec subscribe(name()) -> ok | {error, no_such_map}.
@@ -333,6 +346,14 @@ request_remove(Name, Key, Label, Requests) ->
             gen_server:send_request(Pid, Remove, Label, Requests);
         error ->
             Requests
+    end.
+
+%% @private Like {@link fold/3}, but also works in a task, and returns `Initial' if the map is not open.
+-spec fold_local(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc.
+fold_local(Name, Fun, Initial) ->
+    case read_table(Name, to_fold(Fun, Initial)) of
+        {ok, Result} -> Result;
+        closed -> Initial
     end.
 
 %% @private Sets the function that each writer runs first. With `until' it runs again if the process of
@@ -376,21 +397,41 @@ begin_first_syncs() ->
 %%% Internal
 %%%===================================================================
 
-%% A missing or concurrently deleted table reads as empty.
+%% The callers of the library's own maps decide what a task may do.
+in_cluster(Name, Fun) ->
+    case barrel_p2p_mode:is_task() andalso not barrel_p2p_map_internal:is_internal(Name) of
+        true -> {error, not_distributed};
+        false -> Fun()
+    end.
+
 read(Name, Read, Empty) ->
+    case in_cluster(Name, fun() -> read_table(Name, Read) end) of
+        {ok, Result} -> Result;
+        closed -> read_closed(Name, Empty);
+        {error, _} = Error -> Error
+    end.
+
+%% The library's own maps are opened at their first use, and are empty until then.
+read_closed(Name, Empty) ->
+    case barrel_p2p_map_internal:is_internal(Name) of
+        true -> Empty;
+        false -> {error, no_such_map}
+    end.
+
+read_table(Name, Read) ->
     case barrel_p2p_map_sup:find_table(Name) of
-        {ok, Table, _} ->
+        {ok, Table, File} ->
             try
-                Read(Table)
+                {ok, Read(Table, File)}
             catch
                 error:badarg:Stack ->
                     case ets:info(Table, size) of
-                        undefined -> Empty;
+                        undefined -> closed;
                         _ -> erlang:raise(error, badarg, Stack)
                     end
             end;
         error ->
-            Empty
+            closed
     end.
 
 %% @private

@@ -7,7 +7,7 @@
 -module(barrel_p2p_map_internal).
 
 %% API
--export([open/1, open/2, to_result/1, mark_used/1, was_used/1, dir/0, store_dir/0]).
+-export([open/1, open/2, is_internal/1, to_result/1, mark_used/1, was_used/1, dir/0, store_dir/0]).
 
 %% @doc Opens a map, and waits until it has the entries of its file and of a first sync. If this node has no file, the
 %% map works in memory, so that the node still serves the entries of the others.
@@ -27,6 +27,11 @@ open(Name, Further) ->
         {error, _} = Error ->
             Error
     end.
+
+%% @doc Whether a name has the prefix of these maps.
+-spec is_internal(Name :: term()) -> boolean().
+is_internal(Name) ->
+    is_atom(Name) andalso lists:prefix("barrel_p2p_", atom_to_list(Name)).
 
 %% @doc Takes the result of an operation on such a map, and drops the disk error of a VM that is no member and has no
 %% configured directory. The unit tests of applications run in such VMs.

@@ -93,7 +93,7 @@ findings(Facts) ->
 finding(task) ->
     What =
         "this VM is set up for a cluster but has no node name, so it is not in the cluster: it runs no "
-        "singletons, entities, rings or jobs, it refuses new jobs, and its writes to maps stay local",
+        "singletons, entities, rings or jobs, and it refuses new jobs, broadcasts and the use of maps",
     Remedy =
         "run tasks that need the cluster on a running node, for example with rpc instead of eval; "
         "or give this VM a node name. For a shell or a test, set mode to development",

@@ -14,6 +14,7 @@
 
 %% API
 -export([situation/0, is_production/0, is_development/0, is_task/0, is_deployed/0]).
+-export([unless_task/1]).
 -export([min_members/0, awaits_contact/0, quorum/1, relax/1]).
 
 -export_type([situation/0]).
@@ -54,7 +55,15 @@ is_development() ->
 %% @doc Whether this VM runs beside a node, which its writes would not reach.
 -spec is_task() -> boolean().
 is_task() ->
-    lists:member(situation(), [task, lone_task]).
+    not is_alive() andalso lists:member(situation(), [task, lone_task]).
+
+%% @doc Runs a function that needs the cluster, or fails in a task.
+-spec unless_task(fun(() -> Result)) -> Result | {error, not_distributed}.
+unless_task(Fun) ->
+    case is_task() of
+        true -> {error, not_distributed};
+        false -> Fun()
+    end.
 
 %% @doc Whether data beside that of this node is probably its own. Development shells of many names
 %% share one directory. Works in early boot, when the VM has no name yet.

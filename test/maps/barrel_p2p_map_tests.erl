@@ -107,7 +107,7 @@ queries() ->
     Query = fun() ->
         {barrel_p2p_map:size(query), barrel_p2p_map:fold(query, Sum, 0), barrel_p2p_map:select(query, Large)}
     end,
-    ?assertEqual({0, 0, []}, Query()),
+    ?assertEqual(erlang:make_tuple(3, {error, no_such_map}), Query()),
     {ok, _} = barrel_p2p_map:new(query),
     [ok = barrel_p2p_map:put(query, Key, Value) || {Key, Value} <- [{a, 1}, {b, 2}, {c, 3}]],
     ?assertEqual({3, 6, [c]}, Query()),
@@ -301,9 +301,9 @@ no_such_map(Vm) ->
     ?assertEqual({error, no_such_map}, call(Vm, subscribe_map, [nowhere])),
     ?assertEqual({error, no_such_map}, call(Vm, unsubscribe_map, [nowhere])),
     ?assertError(function_clause, barrel_p2p:subscribe_map(nowhere, a_name)),
-    ?assertEqual(not_found, call(Vm, map_get, [nowhere, k])),
-    ?assertEqual([], call(Vm, map_keys, [nowhere])),
-    ?assertEqual([], call(Vm, map_to_list, [nowhere])),
+    ?assertEqual({error, no_such_map}, call(Vm, map_get, [nowhere, k])),
+    ?assertEqual({error, no_such_map}, call(Vm, map_keys, [nowhere])),
+    ?assertEqual({error, no_such_map}, call(Vm, map_to_list, [nowhere])),
     ?assertEqual(ok, call(Vm, delete_map, [nowhere])).
 
 opened_twice(Vm) ->
@@ -317,7 +317,7 @@ deleted(Vm) ->
     {ok, Pid} = call(Vm, new_map, [deleted_map]),
     ok = call(Vm, map_put, [deleted_map, k, v]),
     ?assertEqual(ok, call(Vm, delete_map, [deleted_map])),
-    ?assertEqual(not_found, call(Vm, map_get, [deleted_map, k])),
+    ?assertEqual({error, no_such_map}, call(Vm, map_get, [deleted_map, k])),
     ?assertEqual({error, no_such_map}, call(Vm, map_put, [deleted_map, k, v])),
     ?assertNot(test_vm:call(Vm, erlang, is_process_alive, [Pid])),
     {ok, _} = call(Vm, new_map, [deleted_map]),

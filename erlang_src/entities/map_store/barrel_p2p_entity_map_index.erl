@@ -432,7 +432,7 @@ follow({ok, #{options := Options, table := Table}}, #state{spec = Spec, map = Ma
     #{keys := Known} = Ledger = barrel_p2p_entity_map_ledger:read(Spec),
     ok = barrel_p2p_map:subscribe(Map),
     lists:foreach(fun ets:delete_all_objects/1, [Index, Incomplete, Expiring]),
-    Filled = barrel_p2p_map:fold(Map, fun add_entry/3, State#state{options = Options, source = Table}),
+    Filled = barrel_p2p_map:fold_local(Map, fun add_entry/3, State#state{options = Options, source = Table}),
     maps:foreach(fun(Key, Fence) -> check_loss(Key, Fence, ets:lookup(Index, Key), Filled) end, Known),
     ListKeys = fun() -> list_known(Index, Incomplete) end,
     ok = barrel_p2p_entity_map_damage:note_suspects(Ledger, ListKeys, Spec),

@@ -44,11 +44,14 @@ keep_missing(Spec, Key, Fence) ->
 
 keep_once(#{store := {map, Map}} = Spec, Key, Id, Content) ->
     MapKey = {<<"lost">>, Key, Id},
-    case barrel_p2p_map:get(Map, MapKey) =:= not_found andalso write(Map, MapKey, encode(Content)) of
-        false -> ok;
-        ok -> barrel_p2p_entity_losses:report_stored(Spec, Key);
-        {error, _} = Error -> Error
+    case barrel_p2p_map:get(Map, MapKey) of
+        not_found -> report_written(write(Map, MapKey, encode(Content)), Spec, Key);
+        {error, no_such_map} = Error -> Error;
+        _KeptOrUnreadable -> ok
     end.
+
+report_written(ok, Spec, Key) -> barrel_p2p_entity_losses:report_stored(Spec, Key);
+report_written({error, _} = Error, _Spec, _Key) -> Error.
 
 %% A loss is a few bytes larger than its version.
 write(Map, MapKey, Encoded) ->

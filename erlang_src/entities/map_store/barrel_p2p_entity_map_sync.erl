@@ -15,7 +15,7 @@
 %% @doc Exits if the map is at a limit or has a disk error, which the map reports itself.
 -spec run(barrel_p2p_entity_spec:spec()) -> ok.
 run(#{store := {map, Map}} = Spec) ->
-    case barrel_p2p_map:await(Map, infinity) of
+    case barrel_p2p_map_first_sync:await(Map, infinity) of
         ok -> sync(barrel_p2p_entity_map_index:list_incomplete(Spec), Spec);
         {error, Reason} -> exit({shutdown, Reason})
     end.

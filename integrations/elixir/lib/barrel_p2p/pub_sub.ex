@@ -69,9 +69,11 @@ defmodule BarrelP2P.PubSub do
   Sends a message to the subscribers on all other nodes. Phoenix serves those of this node.
 
   `:ok` does not confirm delivery. Neither size nor load causes an error, because
-  `Phoenix.Tracker` would crash on it, and with it all tracked processes.
+  `Phoenix.Tracker` would crash on it, and with it all tracked processes. In a task without a
+  node name, the result is `{:error, :not_distributed}`, except for the topics of a tracker.
   """
-  @spec broadcast(adapter_name(), binary(), term(), module()) :: :ok | {:error, :not_started}
+  @spec broadcast(adapter_name(), binary(), term(), module()) ::
+          :ok | {:error, :not_started | :not_distributed}
   def broadcast(adapter_name, "phx_presence:" <> _shard = topic, message, dispatcher) do
     with {:ok, receiver, via} <- select_receiver(adapter_name, topic) do
       number = Process.get({__MODULE__, adapter_name, topic}, 0)
@@ -85,7 +87,8 @@ defmodule BarrelP2P.PubSub do
   end
 
   def broadcast(adapter_name, topic, message, dispatcher) do
-    with {:ok, receiver, via} <- select_receiver(adapter_name, self()) do
+    with {:ok, receiver, via} <-
+           :barrel_p2p_mode.unless_task(fn -> select_receiver(adapter_name, self()) end) do
       envelope = {:broadcast, node(), topic, message, dispatcher}
       forward_to_default_nodes(adapter_name, receiver, envelope)
       publish(if(via == :auto, do: :direct, else: via), adapter_name, receiver, envelope)
@@ -157,9 +160,10 @@ defmodule BarrelP2P.PubSub do
     :ok
   end
 
-  # While the scope restarts, no other node is known, and the message is lost as with `:direct`.
+  # In a task, or while the scope restarts, no other node is known. The message is then lost, as
+  # with `:direct`.
   defp publish(:tree, scope, group, envelope) do
-    with {:error, :not_started} <-
+    with {:error, reason} when reason in [:not_started, :not_distributed] <-
            :barrel_p2p_pg.publish(scope, group, envelope, via: :prefer_tree),
          do: :ok
   end
