@@ -245,6 +245,8 @@ good() ->
         start_command => "erl -args_file x",
         socket_options => #{wanted => [], ip => any, device => undefined},
         cluster_secret => false,
+        cookie_only => true,
+        production => false,
         marked_secrets => [],
         mode => [],
         key_files => [{<<"/k/node.key">>, 8#100600}],
@@ -255,7 +257,7 @@ good() ->
     }.
 
 production() ->
-    (good())#{production => true, cookie_only => true, cookie := 'Zr4nV8wq1LtXe6HbK0ydP3sMfA7uJc9G'}.
+    (good())#{production := true, cookie := 'Zr4nV8wq1LtXe6HbK0ydP3sMfA7uJc9G'}.
 
 fatal_ids(Facts) ->
     [Id || #{id := Id, fatal := true} <- barrel_p2p_check:findings(Facts)].
