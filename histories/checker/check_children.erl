@@ -4,8 +4,9 @@
 %%% @doc Each side that must serve runs each singleton and partition. Two children of one overlap only
 %%% while their nodes are apart, and one stops when these have met.
 %%%
-%%% With a quorum, a singleton has a second child only around a pause, runs on no minority beyond its
-%%% lease, and has fences that grow. After a force, each of two sides may have such a child and its fences.
+%%% With a quorum, a singleton runs on no minority beyond its lease, also if it is busy, and has fences that
+%%% grow. It has a second child only around a pause, after which one more call gets the answer of the old
+%%% child. After a force, each of two sides may have such a child and its fences.
 -module(check_children).
 
 %% Rule
@@ -34,6 +35,7 @@ probes() ->
     Problems = [two_children, no_child, not_one_child_at_rest],
     [
         {singleton, fence_fell},
+        {singleton, answers_after_pause},
         {singleton, runs_without_quorum},
         {plain_singleton, rival_stays},
         {ring, rival_stays}
@@ -91,8 +93,14 @@ judge_overlap(#child{list = {singleton, _}, host = Host} = Child, #child{from = 
     IsPaused = fun(Ms) -> check_timeline:had([pause, skip], [Host], Ms - ?AFTER_PAUSE_MS, Ms, History) end,
     To = min(Child#child.to, Rival#child.to),
     IsForced = has_rivals(From, History) andalso has_rivals(To, History),
-    IsExcused = IsForced orelse (IsPaused(From) andalso IsPaused(To)),
-    verdict({singleton, two_children}, IsExcused, From, #{hosts => [Host, Rival#child.host]});
+    Details = #{hosts => [Host, Rival#child.host]},
+    case {IsForced, IsPaused(From) andalso IsPaused(To)} of
+        {false, true} ->
+            Answers = list_answers(Host, From, Child#child.to, History),
+            verdict({singleton, answers_after_pause}, length(Answers) =< 1, To, Details#{ids => Answers});
+        _ ->
+            verdict({singleton, two_children}, IsForced, From, Details)
+    end;
 judge_overlap(
     #child{list = {Kind, Key}, host = Host} = Child, #child{host = Other, from = From} = Rival, History
 ) ->
@@ -107,6 +115,17 @@ judge_overlap(
         [{Ms, _} | _] -> verdict({Kind, rival_stays}, false, Ms, Details);
         [] -> verdict({Kind, rival_stays}, true, From, Details)
     end.
+
+%% Returns the successful calls that the singleton has begun on a host in a period.
+list_answers(Host, From, To, #history{requests = Requests}) ->
+    [
+        Id
+     || #request{id = Id, subject = {singleton, _}, result = {ok, _}, servings = Servings} <- Requests,
+        #serving{host = On, ms = Ms} <- Servings,
+        On =:= Host,
+        Ms > From,
+        Ms =< To
+    ].
 
 %% The first worker of each side stands for it.
 judge_gaps({Kind, _Key} = List, Children, #history{hosts = Hosts} = History) ->

@@ -46,6 +46,7 @@
     check_messages,
     check_groups,
     check_sights,
+    check_names,
     check_streams,
     check_doctor,
     check_log,

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc An acknowledged job or reminder runs, and never early. A refused or cancelled one does not.
+%%% @doc An acknowledged job or reminder runs, and never early. A refused one does not, nor one
+%%% that any node has cancelled.
 %%%
 %%% It runs within 15 s on each side that must serve and must have it: when it is due, and again after a
 %%% run has failed, or its node was killed or cut off. A job waits at most 3 s for a node that has room.
@@ -30,7 +31,7 @@
     write :: #write{},
     due :: integer(),
     runs :: [#run{}],
-    cancel :: #request{} | none
+    cancels :: [#request{}]
 }).
 
 -spec probes() -> [check_history:kind()].
@@ -45,10 +46,8 @@ probes() ->
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{requests = Requests} = History) ->
     Runs = check_runs:by_key(History),
-    Cancels = maps:from_list([
-        {R#request.subject, R}
-     || #request{action = A} = R <- Requests, A =:= cancel_job orelse A =:= cancel_reminder
-    ]),
+    Cancellations = [R || #request{action = A} = R <- Requests, A =:= cancel_job orelse A =:= cancel_reminder],
+    Cancels = maps:from_list(check_history:group(#request.subject, Cancellations)),
     Jobs = [
         to_job(Request, Runs, Cancels, History)
      || #request{subject = #{work := _}} = Request <- Requests
@@ -74,7 +73,7 @@ to_job(
         write = check_spread:to_write(Request, Copies),
         due = Began + DelayMs + clock_lead_ms(Request, History),
         runs = maps:get(Id, Runs, []),
-        cancel = maps:get(Id, Cancels, none)
+        cancels = maps:get(Id, Cancels, [])
     }.
 
 %% A delay counts from the time of the node that adds the job.
@@ -100,7 +99,7 @@ judge_runs(#job{queue = Queue, request = Request, runs = Runs} = Job, History) -
             judge(early, Start >= Job#job.due, Start, Job)
          || #run{began = Start} <- Runs, not had([clock], Began, Start, History)
         ],
-        judge_cancel(Job, History),
+        [judge_cancel(Cancel, Job, History) || #request{result = ok} = Cancel <- Job#job.cancels],
         [check_runs:judge_repetitions(Queue, Runs, History) || Work =/= recur]
     ].
 
@@ -108,17 +107,13 @@ is_refusal({error, {Reason, _}}) -> not lists:member(Reason, [unconfirmed, disk]
 is_refusal({error, Reason}) -> not lists:member(Reason, [not_listening, not_started]);
 is_refusal(_Result) -> false.
 
-judge_cancel(#job{cancel = #request{result = ok, ended = Cancelled}, runs = Runs} = Job, History) ->
-    Ignoring = [
-        Run
-     || #run{began = Began} = Run <- Runs, Began > Cancelled + ?SPREAD_MS, must_know_cancel(Run, Job, History)
-    ],
-    judge(cancelled_but_ran, Ignoring =:= [], Cancelled, Job);
-judge_cancel(_NotCancelled, _History) ->
-    [].
+judge_cancel(#request{ended = Cancelled} = Cancel, #job{runs = Runs} = Job, History) ->
+    Later = [Run || #run{began = Began} = Run <- Runs, Began > Cancelled + ?SPREAD_MS],
+    IsIgnored = lists:any(fun(Run) -> must_know_cancel(Run, Cancel, Job, History) end, Later),
+    judge(cancelled_but_ran, not IsIgnored, Cancelled, Job).
 
 %% A worker with a quorum confirms a cancellation with the majority.
-must_know_cancel(#run{host = Host, began = Began}, #job{queue = Queue, cancel = Cancel} = Job, History) ->
+must_know_cancel(#run{host = Host, began = Began}, Cancel, #job{queue = Queue} = Job, History) ->
     #request{host = Canceller, ended = Cancelled} = Cancel,
     #life{version = Version} = check_timeline:life_at(Canceller, Cancelled, History#history.lives),
     IsConfirmed =
@@ -132,7 +127,7 @@ must_know_cancel(#run{host = Host, began = Began}, #job{queue = Queue, cancel = 
 %%%===================================================================
 
 judge_duties(
-    #job{request = #request{result = ok, subject = #{work := Work}}, cancel = none} = Job, All, History
+    #job{request = #request{result = ok, subject = #{work := Work}}, cancels = []} = Job, All, History
 ) ->
     Occasions =
         case lists:member(Work, [crash, halt, recur]) of
@@ -303,8 +298,18 @@ judge_outcome(
         {recur, _} ->
             judge(stopped_recurring, lists:any(fun(Ended) -> Ended > To - ?RECUR_MS end, Done), To, Job);
         {_, set_aside} ->
-            Deaths = [Run || Run <- Runs, is_interrupted(Run, History)],
+            Deaths = lists:usort([find_vm(Run, History) || Run <- Runs, has_died(Run, To, History)]),
             judge(innocent_set_aside, Work =:= halt orelse length(Deaths) >= 3, Began, Job);
         {_, State} ->
             judge(lost, State =/= absent orelse Done =/= [], Began, Job)
     end.
+
+%% A cut or a pause is a death only if the VM then ends before it could report the end of the run.
+has_died(#run{host = Host, ended = Ended} = Run, Until, History) ->
+    #life{to = Exit} = find_vm(Run, History),
+    Duties = check_duty:periods(voters, Host, recovered, History),
+    CouldReport = fun({From, To}) -> min(To, Exit) - max(From, Ended) > ?SPREAD_MS end,
+    Exit =< Until andalso is_interrupted(Run, History) andalso not lists:any(CouldReport, Duties).
+
+find_vm(#run{host = Host, began = Began}, #history{lives = Lives}) ->
+    check_timeline:life_at(Host, Began, Lives).

@@ -7,7 +7,8 @@
 %%% <li>The state ends with a node that is killed, or that stops where no other can take it.</li>
 %%% <li>While its node is apart from others, they may use a second state. One of the two is then lost. A
 %%% singleton with a quorum loses its state only on a minority, and then also to an unused one.</li>
-%%% <li>After a pause, a singleton may still serve the requests that it had got, from its old state.</li>
+%%% <li>After a pause, a singleton may answer an earlier request from its old state. {@link check_children}
+%%% allows that once.</li>
 %%% <li>Each loss is reported, unless all nodes were down.</li>
 %%% </ul>
 -module(check_memory).

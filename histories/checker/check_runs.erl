@@ -6,7 +6,7 @@
 %%% <ul>
 %%% <li>A finished run is repeated only by a node that need not know of its end, and with a quorum only if
 %%% its own node has lost that meanwhile. Two runs of a key overlap only on nodes that were apart.</li>
-%%% <li>Only a side that can have a quorum begins a job.</li>
+%%% <li>Only a side that can have a quorum begins a job. A VM that was paused may first begin one more.</li>
 %%% <li>A job is killed at its timeout and never before, also not by a stop.</li>
 %%% </ul>
 -module(check_runs).
@@ -25,6 +25,8 @@
 
 %% From the confirmation of a start to the first record of the run.
 -define(BEGIN_MS, 1000).
+%% A confirmation holds for this time, also through a pause.
+-define(CONFIRMATION_MS, 3000).
 -define(TOLERANCE_MS, 100).
 
 -spec probes() -> [check_history:kind()].
@@ -123,10 +125,21 @@ may_repeat(_Queue, #run{result = Result, attempt = Failed}, #run{attempt = Next}
     Result =/= ok, Next > Failed
 ->
     true;
-may_repeat(_Queue, #run{began = Began} = Run, #run{host = Host, began = Again} = Next, History) ->
+may_repeat(_Queue, #run{began = Began} = Run, #run{began = Again} = Next, History) ->
     had([clock, forced_start, rivals], Began, Again, History) orelse
-        had([pause, skip], [Host], Again - ?BEGIN_MS, Again, History) orelse
+        may_be_confirmed_before_pause(Next, History) orelse
         not (stays_in_quorum(Run, History) orelse must_know_end(Run, Next, History)).
+
+%% A long pause can fall between the last look at a confirmation and the start, but only for one job.
+may_be_confirmed_before_pause(#run{host = Host, began = Began} = Run, History) ->
+    Excuses = fun(#fault{from = From, to = To}) ->
+        To - From < ?CONFIRMATION_MS orelse is_first_since(To, Run, History)
+    end,
+    lists:any(Excuses, check_timeline:find([pause, skip], [Host], Began - ?BEGIN_MS, Began, History)).
+
+is_first_since(Since, #run{host = Host, key = Key, began = Began}, #history{entries = Entries}) ->
+    Starts = [{Ms, Of} || {Ms, On, {run_began, _Id, Of, _Info}} <- Entries, On =:= Host, Ms >= Since],
+    Began < Since + ?TOLERANCE_MS andalso lists:prefix([{Began, Key}], Starts).
 
 must_know_end(#run{host = Host, began = Began, ended = Ended}, #run{host = Other, began = Again}, History) ->
     Write = #write{host = Host, began = min(Ended, Again), ended = Ended, copies = 0},
@@ -185,7 +198,7 @@ judge_minority({Host, From, To}, Runs, History) ->
         On =:= Host,
         Began > From,
         Began < To,
-        not had([pause, skip], [Host], Began - ?BEGIN_MS, Began, History)
+        not may_be_confirmed_before_pause(Run, History)
     ],
     verdict({jobs, began_without_quorum}, Begun =:= [], From, #{host => Host, runs => describe(Begun)}).
 

@@ -146,6 +146,8 @@ queue_ms(_Request, _Index, _History) ->
 
 may_be_busy(#request{subject = {ring, _}, began = Began, ended = Ended}, History) ->
     check_timeline:had([busy, bad_version], Began, Ended, History);
+may_be_busy(#request{subject = {singleton, _}, began = Began, ended = Ended}, History) ->
+    check_timeline:had([busy_singleton], Began, Ended, History);
 may_be_busy(_Request, _History) ->
     false.
 

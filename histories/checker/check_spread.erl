@@ -105,22 +105,21 @@ reaches(#write{host = Writer, began = Began, ended = Ended} = Write, Hosts, {Mod
         {false, false} ->
             false;
         {false, true} ->
-            Holders = list_copy_holders(Write, History),
+            HasPath = fun(Holder) -> LeadsOn(Holder, Ended) end,
             IsCopied =
-                Holders =/= [] andalso
-                    (lists:all(fun(Holder) -> LeadsOn(Holder, Ended) end, Holders) orelse
+                Write#write.copies =:= 2 andalso
+                    (lists:all(HasPath, list_copy_holders(Write, History)) orelse
                         outlasts_outage(Write, Targets, Ms, History)),
             IsCopied orelse outlasts_stop_of_all(Write, Source, Targets, Ms, History)
     end.
 
-list_copy_holders(#write{copies = 2, host = Writer, began = Began, ended = Ended}, History) ->
+%% A write that was acknowledged although no node can have its second copy has no excuse at all.
+list_copy_holders(#write{host = Writer, began = Began, ended = Ended}, History) ->
     Peers = check_phases:peers(Writer, Began, Ended, History) -- [Writer],
     [
         L
      || L <- History#history.lives, lists:member(L#life.host, Peers), L#life.from =< Ended, L#life.to >= Began
-    ];
-list_copy_holders(_OneCopy, _History) ->
-    [].
+    ].
 
 %% A cold start loses nothing that a whole cluster has acknowledged, while its disks exist.
 outlasts_outage(#write{host = Writer, began = Began, ended = Ended}, Targets, Ms, History) ->

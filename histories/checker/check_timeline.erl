@@ -22,6 +22,7 @@
     | raft_change
     | bad_version
     | busy
+    | busy_singleton
     | bad_reminders
     | fatal_job
     | bad_set_up
@@ -298,8 +299,8 @@ classify({did, raft_remove, _}, _) ->
     {raft_change, [raft_added]};
 classify({did, raft_restore, _}, _) ->
     {raft_restore, [raft_restored]};
-classify({did, busy, _}, _) ->
-    {busy, ?BUSY_MS};
+classify({did, Verb, _}, _) when Verb =:= busy; Verb =:= busy_singleton ->
+    {Verb, ?BUSY_MS};
 classify({did, Verb, _}, _) when Verb =:= bad_reminders; Verb =:= fatal_job -> {Verb, []};
 classify({did, force_start, _}, _) ->
     {forced_start, 0};
@@ -341,7 +342,7 @@ tag(Fact) -> Fact.
 
 %% A stop without a drain is orderly unless a child is busy.
 refine(#fault{kind = forced_stop, from = From} = Fault, Others, _Lives) ->
-    case overlapping([busy], From, From, Others) of
+    case overlapping([busy, busy_singleton], From, From, Others) of
         [] -> Fault#fault{kind = stop};
         _ -> Fault
     end;

@@ -53,7 +53,7 @@ faults() ->
     [kill, kill, power_loss, pause, cut, cut, long_cut, deaf, mute, pair, blip, bad_line] ++
         [full_disk, slow_disk, clock_step, clock_jump, revocation] ++
         [fault_in_move, fault_in_stop, fault_in_heal, fault_in_sync, fault_in_start] ++
-        [growth_in_cut, raft_catch_up, busy_sides] ++
+        [growth_in_cut, raft_catch_up, busy_sides, busy_minority, late_cancel, fault_in_short_jobs] ++
         [database_outage, broken_connections, database_fault_in_cut].
 
 -spec needs(atom()) -> [history_cluster:need()].
@@ -76,6 +76,10 @@ needs(database_fault_in_cut) ->
     [database_entities, peers];
 needs(busy_sides) ->
     [map_entities, no_merge, peers, volumes];
+needs(busy_minority) ->
+    [singleton, peers];
+needs(Kind) when Kind =:= late_cancel; Kind =:= fault_in_short_jobs ->
+    [jobs, peers];
 needs(late_removals) ->
     [map, map_entities, peers, volumes];
 needs(fault_in_sync) ->
@@ -261,6 +265,20 @@ steps(bad_line, Host, _Cluster) ->
 %% The sides take turns, so each has old states, and both add the same to their counters.
 steps(busy_sides, Host, Cluster) ->
     {[{cut, [Host]}, {wait, [12]}, take_turns(Host, Cluster)], [{heal, []}]};
+%% Any node may lead, so each of up to three is cut off in turn. Its call begins shortly before its lease ends.
+steps(busy_minority, _Host, Cluster) ->
+    Round = fun(Host) ->
+        [{cut, [Host]}, {wait, [pick([2, 4, 6])]}, {busy_singleton, [Host]}, {wait, [14]}]
+    end,
+    Rounds = lists:map(Round, sample(3, hosts(Cluster))),
+    {lists:join([{heal, []}, {wait, [10]}], Rounds), [{heal, []}]};
+%% A node cancels jobs that it has missed: while it is silent, or just after that.
+steps(late_cancel, Host, Cluster) ->
+    {Fail, Recover} = steps(pick([cut, deaf, mute]), Host, Cluster),
+    Add = {delayed_jobs, [pick(hosts(Cluster) -- [Host])]},
+    Silence = {wait, [pick([0.3, 1, 2, 12])]},
+    Cancel = {cancel_jobs, [Host]},
+    {[Fail, Add, pick([[Cancel, Silence, Recover], [Silence, Recover, Cancel]])], []};
 %% The database fails, for some hosts or for all
 steps(database_outage, _Host, Cluster) ->
     Hosts = pick([sample(1, hosts(Cluster)), hosts(Cluster)]),
@@ -282,6 +300,9 @@ steps(database_fault_in_cut, Host, Cluster) ->
 steps(fault_in_move, Host, Cluster) ->
     Move = [{stop, [Host]}, {start, [Host]}, {ready, [Host]}, burst(Cluster), moment(1000)],
     interrupt(Move, pick(hosts(Cluster)), [{start, [Host]}], Cluster);
+steps(fault_in_short_jobs, Host, Cluster) ->
+    Jobs = [{short_jobs, [Host]}, {wait, [1]}, moment(100)],
+    interrupt(Jobs, pick(hosts(Cluster)), [], Cluster);
 steps(fault_in_stop, Host, Cluster) ->
     Stop = [{begin_stop, [Host]}, moment(1000)],
     interrupt(Stop, pick([Host | hosts(Cluster)]), [{start, [Host]}], Cluster);

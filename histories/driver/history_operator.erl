@@ -36,6 +36,8 @@
     token :: barrel_p2p_token:id() | undefined,
     volume = kept :: kept | backed_up | none,
     phase = new :: new | started | stopping | retired,
+    %% the keys that its last step `delayed_jobs' has added
+    delayed = [] :: [shop:id()],
     %% the steps that undo each fault which the machine still has
     repairs = #{} :: #{atom() => [history_plan:step()]}
 }).
@@ -213,7 +215,7 @@ required_states(Verb) ->
         {[down], [wipe, backup, restore, rename, retire, no_volume]},
         {[running], [drain, begin_stop, pause, rush, burst, load, stock, clear, busy, long_jobs, hanging_job]},
         {[running], [bad_reminders, recurring_reminder, fatal_job, raft_add, raft_backup, raft_restore]},
-        {[running], [undrain, slow_request, force_start]},
+        {[running], [undrain, slow_request, force_start, busy_singleton, short_jobs, delayed_jobs, cancel_jobs]},
         {[paused], [resume]},
         {[running, paused], [kill]},
         {[running, paused, down], [power_off, fill, free, slow_disk, fast_disk, bad_line, good_line]},
@@ -226,9 +228,16 @@ required_states(Verb) ->
 is_possible(_Verb, _Host, #machine{phase = retired}, _Plan) ->
     false;
 is_possible(Verb, _Host, #machine{phase = stopping}, _Plan) when
-    Verb =:= begin_stop; Verb =:= drain; Verb =:= undrain
+    Verb =:= begin_stop; Verb =:= drain; Verb =:= undrain; Verb =:= delayed_jobs
 ->
     false;
+%% The previous release does not keep the promises that these steps test.
+is_possible(Verb, _Host, #machine{version = released}, _Plan) when
+    Verb =:= busy_singleton; Verb =:= cancel_jobs
+->
+    false;
+is_possible(Verb, _Host, _Machine, #{features := Features}) when Verb =:= delayed_jobs; Verb =:= cancel_jobs ->
+    lists:member(jobs, Features);
 %% A contact can only be one that has never run.
 is_possible(retire, Host, #machine{phase = Phase}, #{contacts := Contacts}) ->
     Host > Contacts orelse Phase =:= new;
@@ -256,9 +265,11 @@ is_possible(Verb, _Host, _Machine, #{features := Features}) ->
     end.
 
 special_request(busy) -> {ring, [shop_lists, keep_busy, []]};
+special_request(busy_singleton) -> {singleton, [shop_lists, keep_singleton_busy, []]};
 special_request(bad_reminders) -> {reminders, [shop_reminders, set_bad, []]};
 special_request(recurring_reminder) -> {reminders, [shop_reminders, set_recurring, []]};
 special_request(long_jobs) -> {jobs, [shop_jobs, keep_busy, []]};
+special_request(short_jobs) -> {jobs, [shop_jobs, add_short, []]};
 special_request(hanging_job) -> {jobs, [shop_jobs, add, [hang_once, 0]]};
 special_request(fatal_job) -> {jobs, [shop_jobs, add, [halt, 1000]]};
 special_request(_Verb) -> none.
@@ -361,6 +372,17 @@ act(revoke, [], Host, #machine{token = Token} = Machine, #site{world = World} = 
     {ok, #{statement := Statement}} = call_operator(Sign, Site),
     history_world:cast(World, first_peer(Host, Site), {barrel_p2p_token, revoke, [Statement]}),
     set_repair(token, [{renew, [Host]}], Machine);
+act(delayed_jobs, [], Host, Machine, Site) ->
+    case ask(delayed_jobs, [Host], {shop_jobs, add_delayed, []}, Site) of
+        [{Host, {ok, Keys}}] -> Machine#machine{delayed = Keys};
+        [{Host, {error, _}}] -> Machine
+    end;
+%% The keys come from the operator, as from a customer. So they can arrive before their jobs do.
+act(cancel_jobs, [], Host, Machine, #site{world = World, machines = Machines}) ->
+    Keys = lists:sort(lists:append([Delayed || #machine{delayed = Delayed} <- maps:values(Machines)])),
+    Calls = [{shop_customers, serve, [shop_jobs, cancel, [Key]]} || Key <- Keys],
+    lists:foreach(fun(Call) -> history_world:cast(World, [Host], Call) end, Calls),
+    Machine;
 act(Verb, [], Host, Machine, #site{world = World}) when ?IS_OF_DATABASE(Verb) ->
     history_world:cast(World, [?OPERATOR], {shop_database, set_fault, [Host, to_database_fault(Verb)]}),
     case Verb of

@@ -47,7 +47,8 @@ host_verbs() ->
         raft_remove, raft_add, raft_backup, raft_restore, expire, revoke, renew,
         cut_database, resend_statements, lose_replies, heal_database,
         rush, burst, load, stock, clear,
-        busy, slow_request, long_jobs, hanging_job, fatal_job, bad_reminders, recurring_reminder, debug
+        busy, busy_singleton, slow_request, long_jobs, short_jobs, hanging_job, fatal_job,
+        delayed_jobs, cancel_jobs, bad_reminders, recurring_reminder, debug
     ].
 
 %% @doc Returns the optional software that a plan runs.

@@ -5,8 +5,8 @@
 -module(shop_jobs).
 
 %% API
--export([child_spec/0, request/0, add/2, keep_busy/0, list/0, schedules/0, timeout_ms/0]).
--export([record_run/3, maybe_cancel/3]).
+-export([child_spec/0, request/0, add/2, add_delayed/0, add_short/0, cancel/1, keep_busy/0]).
+-export([list/0, schedules/0, timeout_ms/0, record_run/3, maybe_cancel/3]).
 %% Callbacks
 -export([run/3]).
 
@@ -15,6 +15,10 @@
 
 %% In this time a job may be cancelled, and it is longer than a failover.
 -define(LONG_DELAY_MS, 25000).
+-define(DELAYED_JOBS, 8).
+%% They fill the workers of three nodes, and then need a second confirmation.
+-define(SHORT_JOBS, 48).
+-define(SHORT_JOB_MS, 20).
 -define(LONG_JOB_MS, 12000).
 -define(TIMEOUT_MS, 14000).
 
@@ -58,14 +62,35 @@ timeout_ms() ->
 request() ->
     Work = shop:pick([{sleep, 0}, {sleep, 0}, {sleep, 50}, {sleep, 50}, {sleep, 2000}, fail_once]),
     DelayMs = shop:pick([0, 0, rand:uniform(?LONG_DELAY_MS), ?LONG_DELAY_MS, timer:hours(2)]),
-    Cancel = fun(Key) -> barrel_p2p_queue:cancel(jobs, Key) end,
-    maybe_cancel(add(Work, DelayMs), DelayMs, {cancel_job, Cancel}).
+    maybe_cancel(add(Work, DelayMs), DelayMs, ?MODULE).
 
 -spec add(work(), non_neg_integer()) -> {shop:id(), term()}.
 add(Work, DelayMs) ->
     Options = #{delay => DelayMs, copies => shop:setting(copies)},
     Add = fun(Id) -> barrel_p2p_queue:add(jobs, Id, Work, Options) end,
     shop_journal:request({job, #{work => Work, delay => DelayMs}}, Add).
+
+%% @doc Adds jobs with a long delay if this node is ready, and returns the keys of the acknowledged ones.
+-spec add_delayed() -> [shop:id()].
+add_delayed() ->
+    case shop_console:ready() of
+        ok ->
+            Works = lists:duplicate(?DELAYED_JOBS, {sleep, 0}),
+            Results = shop:in_parallel(fun(Work) -> add(Work, ?LONG_DELAY_MS) end, Works),
+            [Key || {Key, ok} <- Results];
+        {error, _} ->
+            []
+    end.
+
+%% @doc Adds many short jobs, which are all due in a second.
+-spec add_short() -> [{shop:id(), term()}].
+add_short() ->
+    Works = lists:duplicate(?SHORT_JOBS, {sleep, ?SHORT_JOB_MS}),
+    shop:in_parallel(fun(Work) -> add(Work, 1000) end, Works).
+
+-spec cancel(Key :: shop:id()) -> {shop:id(), term()}.
+cancel(Key) ->
+    shop_journal:request({cancel_job, Key}, fun(_Id) -> barrel_p2p_queue:cancel(jobs, Key) end).
 
 %% @doc Adds long jobs, which leave room even on one node, and a short one every 200 ms beside them.
 %% One key is replaced again and again. It gives up at the first error, because each one takes seconds
@@ -86,12 +111,12 @@ add_until_error([{WorkMs, DelayMs} | Later]) ->
     end.
 
 %% @doc Cancels half of the jobs that have a long delay, some seconds after they were added.
--spec maybe_cancel({shop:id(), term()}, non_neg_integer(), {Action :: atom(), fun((shop:id()) -> term())}) -> ok.
-maybe_cancel({Key, ok}, DelayMs, {Action, Cancel}) when DelayMs >= ?LONG_DELAY_MS, Key rem 2 =:= 0 ->
-    Request = [shop_journal, request, [{Action, Key}, fun(_Id) -> Cancel(Key) end]],
+-spec maybe_cancel({shop:id(), term()}, non_neg_integer(), shop_jobs | shop_reminders) -> ok.
+maybe_cancel({Key, ok}, DelayMs, Module) when DelayMs >= ?LONG_DELAY_MS, Key rem 2 =:= 0 ->
+    Request = [Module, cancel, [Key]],
     {ok, _} = timer:apply_after(rand:uniform(?LONG_DELAY_MS div 2), shop_customers, serve, Request),
     ok;
-maybe_cancel(_Added, _DelayMs, _Cancel) ->
+maybe_cancel(_Added, _DelayMs, _Module) ->
     ok.
 
 %% @doc Returns the stored jobs, without those of cron.

@@ -11,7 +11,7 @@
 %% API
 -export([kinds/0, keys/1, all/0, large/0, is_entity/1, child_spec/1, call/2]).
 -export([request/1, add/2, order/1, read_and_update/1, update_twice/1]).
--export([keep_busy/0, resign/0, read_all/1]).
+-export([keep_busy/0, keep_singleton_busy/0, resign/0, read_all/1]).
 %% For the processes that have the lists
 -export([apply_request/3, padding/1, summarize/1]).
 
@@ -160,6 +160,14 @@ keep_busy() ->
     Calls = [{Key, ?BUSY_MS} | lists:duplicate(?BURST_CALLS, {Neighbour, ?BUSY_MS div ?BURST_CALLS})],
     _ = shop:in_parallel(fun({Partition, Ms}) -> add({ring, Partition}, {sleep, Ms}) end, Calls),
     ok.
+
+%% @doc Gives the singleton with a quorum a call that outlasts its lease, if this node leads.
+-spec keep_singleton_busy() -> ok.
+keep_singleton_busy() ->
+    case barrel_p2p:is_leader(singleton) of
+        true -> add({singleton, 0}, {sleep, ?BUSY_MS});
+        false -> ok
+    end.
 
 %% @doc Moves the singletons of this node.
 -spec resign() -> ok.

@@ -7,7 +7,7 @@
 -behaviour(supervisor).
 
 %% API
--export([start_link/0, request/0, set_recurring/0, set_bad/0, list/0]).
+-export([start_link/0, request/0, cancel/1, set_recurring/0, set_bad/0, list/0]).
 %% Callbacks
 -export([init/1, start_worker/0]).
 
@@ -23,8 +23,12 @@ start_link() ->
 -spec request() -> ok.
 request() ->
     DelayMs = shop:pick([0, 3000, 8000, 25000]),
-    Cancel = fun(Key) -> barrel_p2p_reminder:cancel(reminders, Key) end,
-    shop_jobs:maybe_cancel(set(once, DelayMs, ?OPTIONS), DelayMs, {cancel_reminder, Cancel}).
+    shop_jobs:maybe_cancel(set(once, DelayMs, ?OPTIONS), DelayMs, ?MODULE).
+
+-spec cancel(Key :: shop:id()) -> {shop:id(), term()}.
+cancel(Key) ->
+    Cancel = fun(_Id) -> barrel_p2p_reminder:cancel(reminders, Key) end,
+    shop_journal:request({cancel_reminder, Key}, Cancel).
 
 -spec set_recurring() -> {shop:id(), term()}.
 set_recurring() ->

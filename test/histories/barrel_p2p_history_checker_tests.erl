@@ -456,6 +456,32 @@ a_second_leader_is_excused_by_a_pause_and_not_by_a_cut_test() ->
     ?assertEqual(["singleton/two_children"], judge([cut(100, 200), Children])),
     ?assertEqual(["singleton/fence_fell"], judge([pause(100, 200, 3), Children, Leases])).
 
+a_paused_singleton_answers_only_once_more_test() ->
+    Children = [child(1, 201, 3, ?SINGLETON), child(110, 600, 1, ?SINGLETON)],
+    Call = fun(Id, Result) ->
+        [{99, 3, {request, Id, {read, ?SINGLETON}}}, {200, 3, {served, Id, []}}, {200, 3, {reply, Id, Result}}]
+    end,
+    Judge = fun(Second) -> judge([pause(100, 200, 3), Children, Call(1, {ok, {0, none}}), Call(2, Second)]) end,
+    ?assertEqual([], Judge({error, timeout})),
+    ?assertEqual(["singleton/answers_after_pause"], Judge({ok, {0, none}})).
+
+a_busy_singleton_may_answer_late_and_must_still_stop_in_time_test() ->
+    Busy = {105, 3, {did, busy_singleton, []}},
+    Late = [{106, 3, {request, 1, {read, ?SINGLETON}}}, {117, 3, {reply, 1, {ok, {0, none}}}}],
+    Children = [child(1, 117, 3, ?SINGLETON), child(111, 600, 1, ?SINGLETON)],
+    ?assertEqual(["singleton/late_reply"], judge(Late)),
+    ?assertEqual([], judge([Busy, Late])),
+    ?assertEqual(["singleton/two_children"], judge([cut(100, 200), Busy, Children])).
+
+the_younger_holder_of_a_via_name_ends_after_the_heal_test() ->
+    Judge = fun(End) ->
+        Sales = [{150, 1, {sale_began, 1, 7}}, {152, 3, {sale_began, 2, 7}}],
+        judge([cut(100, 200), Sales, End])
+    end,
+    ?assertEqual([], Judge({205, 3, {sale_ended, 2, name_conflict}})),
+    ?assertEqual(["names/rival_stays"], Judge({230, 3, {sale_ended, 2, over}})),
+    ?assertEqual(["names/older_lost"], Judge({205, 1, {sale_ended, 1, name_conflict}})).
+
 a_singleton_runs_on_the_majority_and_only_there_test() ->
     Judge = fun(Stop, Start) ->
         judge([cut(100, 200), child(1, Stop, 3, ?SINGLETON), child(Start, 600, 1, ?SINGLETON)], #{
@@ -534,6 +560,47 @@ a_job_that_has_not_run_is_still_scheduled_test() ->
     ?assertEqual([], judge(job(9000), #{jobs => [{1, scheduled}]})),
     ?assertEqual(["jobs/lost"], judge(job(9000), #{jobs => []})),
     ?assert(lists:member("jobs/innocent_set_aside", judge(job(9000), #{jobs => [{1, set_aside}]}))).
+
+a_write_that_claims_two_copies_behind_a_cut_must_survive_test() ->
+    Job = request(150, 3, 1, {job, #{work => {sleep, 0}, delay => 9000000}}, ok),
+    Put = request(150, 3, 2, {put, 7}, ok),
+    Loss = [cut(100, 200), restart(160, 3, [wipe])],
+    ?assertEqual(["jobs/lost"], judge([Job, Loss])),
+    ?assertEqual(["map/lost_write"], judge([Put, Loss], #{map => []})).
+
+a_cancellation_on_any_node_keeps_a_job_from_running_test() ->
+    Judge = fun(Results) ->
+        Cancels = [request(52, 3, 1 + N, {cancel_job, 1}, Result) || {N, Result} <- lists:enumerate(Results)],
+        judge([cut(45, 200), job(20), Cancels, run(70, 1)])
+    end,
+    Unconfirmed = {error, {unconfirmed, no_quorum}},
+    ?assertEqual([], Judge([Unconfirmed])),
+    ?assertEqual(["jobs/cancelled_but_ran"], Judge([ok])),
+    ?assertEqual(["jobs/cancelled_but_ran"], Judge([ok, Unconfirmed])).
+
+only_the_ends_of_three_vms_set_a_job_aside_test() ->
+    IsInnocent = fun(Fault) ->
+        Info = #{fence => 1, attempt => 1},
+        Runs = [[{At, 3, {run_began, At, 1, Info}}, Fault(At)] || At <- [100, 200, 300]],
+        lists:member("jobs/innocent_set_aside", judge([job(50), Runs], #{jobs => [{1, set_aside}]}))
+    end,
+    Failure = fun(At) -> {At + 12, 3, {run_ended, At, {error, planned}}} end,
+    Cut = fun(At) -> [cut(At + 1, At + 30), Failure(At)] end,
+    ?assertNot(IsInnocent(fun(At) -> restart(At + 1, 3, []) end)),
+    ?assertNot(IsInnocent(fun(At) -> [Cut(At), restart(At + 20, 3, [])] end)),
+    ?assert(IsInnocent(Cut)),
+    ?assert(IsInnocent(fun(At) -> [pause(At + 1, At + 11, 3), Failure(At)] end)),
+    ?assert(IsInnocent(fun(At) -> [Cut(At), restart(At + 70, 3, [])] end)).
+
+a_long_pause_excuses_only_a_start_that_it_has_interrupted_test() ->
+    Judge = fun(Starts) ->
+        Info = #{fence => 1, attempt => 1},
+        Runs = [[{At, 3, {run_began, Key, Key, Info}}, {At, 3, {run_ended, Key, ok}}] || {Key, At} <- Starts],
+        judge([cut(100, 200), pause(100, 150, 3), Runs], #{features => [jobs]})
+    end,
+    ?assertEqual([], Judge([{1, 150}])),
+    ?assertEqual(["jobs/began_without_quorum"], Judge([{1, 150}, {2, 150}])),
+    ?assertEqual(["jobs/began_without_quorum"], Judge([{1, 150.5}])).
 
 only_an_interrupted_run_is_repeated_test() ->
     ?assertEqual([], judge([job(50), run(100, 3), cut(101, 200), run(115, 1)])),
