@@ -29,6 +29,7 @@ groups() ->
     [
         {three, [sequence], [
             orderly_moves_lose_no_call_no_count_and_no_map_write,
+            a_successor_waits_for_the_map_writes_of_its_predecessor,
             a_failing_singleton_moves_with_its_state,
             a_broken_version_takes_no_work_and_holds_up_the_last_drain,
             a_partition_that_starts_nowhere_stops_moving_and_is_named_by_a_drain,
@@ -82,6 +83,31 @@ orderly_moves_lose_no_call_no_count_and_no_map_write(Config) ->
 %% Each start follows a stop, and has seen what that stop wrote.
 assert_succession(Id, [{terminate, Stops}, {init, Stops} | Later]) -> assert_succession(Id, Later);
 assert_succession(Id, Rest) -> ?assertEqual({Id, []}, {Id, Rest}).
+
+%% Gossip usually brings the writes first. So the maps of the other nodes are held back until the successor
+%% has asked for them, or has started without them.
+a_successor_waits_for_the_map_writes_of_its_predecessor(Config) ->
+    Nodes = ?config(nodes, Config),
+    Journal = ?config(journal, Config),
+    #{singleton := Leader} = await_settled(Config, Nodes),
+    ok = file:write_file(Journal, <<>>),
+    Maps = [run(Config, Node, fun() -> suspend_map(stops) end) || Node <- Nodes -- [Leader]],
+    _ = run(Config, Leader, fun() -> spawn(barrel_p2p, resign, [singleton]) end),
+    HasStarted = fun() -> lists:keymember(init, 2, coordination_node:read_journal(Journal)) end,
+    IsAsked = fun(Map) -> run(Config, node(Map), fun() -> has_goal(Map) end) end,
+    true = cluster:poll(fun() -> HasStarted() orelse lists:any(IsAsked, Maps) end, ?WAIT_MS, 20),
+    lists:foreach(fun(Map) -> ok = run(Config, node(Map), fun() -> sys:resume(Map) end) end, Maps),
+    true = cluster:poll(HasStarted, ?WAIT_MS, 20),
+    ?assertMatch([{Id, terminate, Stops}, {Id, init, Stops}], coordination_node:read_journal(Journal)).
+
+suspend_map(Name) ->
+    {ok, Map} = barrel_p2p_map_sup:find_pid(barrel_p2p_map_sup:id(Name)),
+    ok = sys:suspend(Map),
+    Map.
+
+has_goal(Map) ->
+    {messages, Messages} = process_info(Map, messages),
+    [Goal || {'$gen_call', _From, {pursue, _Ticket, Goal, _Known}} <- Messages] =/= [].
 
 a_failing_singleton_moves_with_its_state(Config) ->
     Nodes = ?config(nodes, Config),
