@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint eunit ct check test test-slow histories prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint eunit ct check test test-slow histories histories-planted prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
 # These targets share one build of the library. Most of their runs are the first of a checkout, for
 # which an incremental build takes longer than a whole one.
@@ -11,7 +11,7 @@ demo test test-slow lint: export CARGO_INCREMENTAL = 0
 built = $(or $(REBAR_BASE_DIR),_build)/default
 
 help: ## this list
-	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
+	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-17s %s\n", $$1, $$2 }'
 
 setup: ## install the Debian packages that are missing (sudo when not root)
 	@sh tools/setup.sh
@@ -46,6 +46,9 @@ histories: setup toolchain ## whole clusters under faults in virtual time; MINUT
 	@bash tools/histories.sh --check-machine
 	@sh tools/quick.sh $(MAKE) --no-print-directory build
 	@bash tools/histories.sh
+
+histories-planted: setup toolchain ## plants each stored defect in a copy of the library, and runs what must catch it; T=NAME for one
+	@sh tools/quick.sh bash tools/histories_planted.sh $(T)
 
 prove: setup toolchain build ## the long runs: order, races, restarts, growth, fuzzing
 	@sh tools/setup.sh haproxy
