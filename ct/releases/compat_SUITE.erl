@@ -59,7 +59,9 @@ released_functions_keys_metrics_and_commands_exist(_Config) ->
         not erlang:function_exported(Module, Function, Arity)
     ]),
     Defaults = barrel_p2p_config:defaults(),
-    ?assertEqual([], [{Key, Default} || {Key, Default} <- Keys, maps:find(Key, Defaults) =/= {ok, Default}]),
+    %% the changelog has a step for each default that has changed
+    Changed = [{Key, Default} || {Key, Default} <- Keys, maps:find(Key, Defaults) =/= {ok, Default}],
+    ?assertEqual([{name_conflict, keep}], Changed),
     Names = [element(1, Metric) || Metric <- barrel_p2p_metrics:catalogue()],
     ?assertEqual([], Metrics -- Names),
     Table = [{element(1, Command), element(2, Command)} || Command <- barrel_p2p_admin_commands:table()],

@@ -195,7 +195,7 @@ table() ->
         {dist_gc_min_age_ms, {or_atom, infinity, ?MS}, 300000, #{read => [live]},
             "silence after which a dist channel may be closed"},
         %% Services
-        {name_conflict, conflict_mode, keep, #{read => [live]}, "which process keeps a via name that two nodes hold"},
+        {name_conflict, conflict_mode, oldest, #{read => [live]}, "which process keeps a via name that two nodes hold"},
         %% Placement. The partitions of a node must fit one entry of the registry.
         {min_members, {or_atom, majority, {integer, 1, 100000}}, 1, #{read => [application]},
             "members to see before any office, partition or reminder"},

@@ -14,7 +14,7 @@
 -include("barrel_p2p.hrl").
 
 %% API
--export([start/3, is_taken/1, subscribe/0, handle_update/2, counts/0]).
+-export([mode/0, start/3, is_taken/1, subscribe/0, handle_update/2, counts/0]).
 %% Internal: called from other nodes
 -export([is_current/2, evict/3]).
 %% Internal
@@ -41,6 +41,14 @@
 %%%===================================================================
 %%% API
 %%%===================================================================
+
+%% @doc Returns the value of `name_conflict' that is in effect.
+-spec mode() -> keep | oldest | {module(), atom()}.
+mode() ->
+    case barrel_p2p_mode:is_development() andalso not barrel_p2p_config:configured(name_conflict) of
+        true -> keep;
+        false -> barrel_p2p_config:get(name_conflict)
+    end.
 
 %% @doc Starts and monitors a resolver. It exits with an {@link outcome()} as its reason.
 -spec start(name(), Older :: holder(), Younger :: holder()) -> reference().
@@ -137,7 +145,7 @@ call(Node, Function, Arguments, Ms) ->
     end.
 
 resolve(Name, {_, OlderPid} = Older, {_, YoungerPid} = Younger) ->
-    Mode = barrel_p2p_config:get(name_conflict),
+    Mode = mode(),
     Report = fun(Decision) ->
         ok = count(Decision),
         log(Decision, #{name => Name, older => node(OlderPid), younger => node(YoungerPid), name_conflict => Mode}),

@@ -102,6 +102,8 @@
 -define(NO_GOSSIP_MS, 5000).
 %% Exit notes count against the service limit. Beyond this number, other nodes see an exit as an unregistration.
 -define(MAX_EXIT_NOTES, 8192).
+%% The time that the loser of a via name has to exit, as a worker has under its supervisor.
+-define(LOSER_SHUTDOWN_MS, 5000).
 
 %%%===================================================================
 %%% API
@@ -516,10 +518,22 @@ reply(From, Reply, State) ->
 
 evict_holder(Name, Pid, Winner, From, State) ->
     true = exit(Pid, {name_conflict, Name, Winner}),
-    %% a process that traps exits survives, but loses the name
     case is_process_alive(Pid) of
-        true -> apply_call({unregister, Name}, From, State);
-        false -> reply(From, ok, State)
+        true ->
+            ok = maybe_kill_later(Pid),
+            apply_call({unregister, Name}, From, State);
+        false ->
+            reply(From, ok, State)
+    end.
+
+%% A loser that traps exits must not work on without its name, unless the application has a rule of its own.
+maybe_kill_later(Pid) ->
+    case barrel_p2p_config:configured(name_conflict) of
+        true ->
+            ok;
+        false ->
+            {ok, _Timer} = timer:kill_after(?LOSER_SHUTDOWN_MS, Pid),
+            ok
     end.
 
 new_meta(Name, via) ->

@@ -27,6 +27,8 @@ conflicts_test_() ->
         {timeout, 60, fun an_entry_that_its_node_does_not_confirm_ends_no_process/0},
         {timeout, 60, fun a_node_that_never_answers_is_logged_once/0},
         fun an_eviction_spares_a_newer_registration_and_a_draining_node/0,
+        fun the_older_holder_wins_by_default_outside_development/0,
+        {timeout, 60, fun a_loser_that_traps_exits_is_killed_by_default/0},
         fun doctor_reports_only_via_names_with_several_holders/0,
         fun only_a_well_formed_broadcast_becomes_an_event/0
     ],
@@ -155,7 +157,24 @@ an_eviction_spares_a_newer_registration_and_a_draining_node() ->
         {'DOWN', Monitor, process, Pid, Reason} -> ?assertEqual({name_conflict, name, self()}, Reason)
     end.
 
+the_older_holder_wins_by_default_outside_development() ->
+    ?assertEqual(oldest, barrel_p2p_conflict_resolver:mode()),
+    ok = application:set_env(barrel_p2p, mode, development),
+    InDevelopment = barrel_p2p_conflict_resolver:mode(),
+    ok = application:unset_env(barrel_p2p, mode),
+    ok = application:set_env(barrel_p2p, name_conflict, keep),
+    ?assertEqual({keep, keep}, {InDevelopment, barrel_p2p_conflict_resolver:mode()}).
+
+a_loser_that_traps_exits_is_killed_by_default() ->
+    {ok, Pid} = gen_event:start({via, barrel_p2p, name}),
+    Monitor = erlang:monitor(process, Pid),
+    [Holder] = barrel_p2p_services:holders(name),
+    ok = barrel_p2p_registry:evict(name, Holder, self()),
+    ?assertEqual({undefined, []}, {barrel_p2p:whereis_name(name), gen_event:which_handlers(Pid)}),
+    ?assertEqual(killed, receive {'DOWN', Monitor, process, Pid, Reason} -> Reason end).
+
 doctor_reports_only_via_names_with_several_holders() ->
+    ok = application:set_env(barrel_p2p, name_conflict, keep),
     Findings = fun() -> barrel_p2p_doctor_names:findings(barrel_p2p_doctor_names:facts()) end,
     yes = barrel_p2p:register_name(single, self()),
     ok = barrel_p2p:register_service(service),

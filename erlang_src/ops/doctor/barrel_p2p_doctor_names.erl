@@ -30,7 +30,7 @@ facts() ->
      || Name <- barrel_p2p_services:shared_names(),
         [_, _ | _] = Nodes <- [[node(Pid) || {_, Pid} <- barrel_p2p_services:holders(Name)] -- Withdrawn]
     ],
-    #{duplicates => lists:sort(Duplicates), name_conflict => barrel_p2p_config:get(name_conflict)}.
+    #{duplicates => lists:sort(Duplicates), name_conflict => barrel_p2p_conflict_resolver:mode()}.
 
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
