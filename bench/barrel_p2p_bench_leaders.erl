@@ -149,11 +149,13 @@ is_held(via, Name) -> is_pid(barrel_p2p:whereis_name(Name));
 is_held(_Way, Name) -> barrel_p2p:leader(Name) =/= {error, no_leader}.
 
 take_office(lead, Name) ->
-    await_election(Name, barrel_p2p:lead(Name));
+    await_election(Name, barrel_p2p:lead(Name, #{quorum => none}));
 take_office(quorum, Name) ->
     await_election(Name, barrel_p2p:lead(Name, #{quorum => ?QUORUM}));
 take_office(singleton, Name) ->
-    {ok, _} = barrel_p2p_singleton:start_link(#{name => Name, start => {?MODULE, start_child, [self()]}}),
+    {ok, _} = barrel_p2p_singleton:start_link(#{
+        name => Name, quorum => none, start => {?MODULE, start_child, [self()]}
+    }),
     receive {child_started, Since} -> Since end;
 take_office(via, Name) ->
     ok = barrel_p2p:subscribe_services(self(), {name, Name}),

@@ -27,7 +27,9 @@ join(Contact, Maps) ->
 -spec start_work() -> ok.
 start_work() ->
     Specs = [
-        barrel_p2p_singleton:child_spec(#{name => single, start => {?MODULE, start_child, [0]}}),
+        barrel_p2p_singleton:child_spec(#{
+            name => single, quorum => none, start => {?MODULE, start_child, [0]}
+        }),
         barrel_p2p_shard_children:child_spec(#{ring => ring, start => {?MODULE, start_child, []}}),
         barrel_p2p_queue:child_spec(#{queue => jobs, run => {?MODULE, run_job}}),
         barrel_p2p_entity:child_spec(#{name => counters, module => ?COUNTER, store => memory})

@@ -231,7 +231,9 @@ findings() ->
 start_singleton() ->
     Caller = self(),
     Holder = spawn(fun() ->
-        {ok, _} = barrel_p2p_singleton:start_link(#{name => job, start => {gen_event, start_link, [{local, job}]}}),
+        {ok, _} = barrel_p2p_singleton:start_link(#{
+            name => job, quorum => none, start => {gen_event, start_link, [{local, job}]}
+        }),
         Caller ! {self(), started},
         receive after infinity -> ok end
     end),

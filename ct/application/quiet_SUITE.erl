@@ -54,7 +54,9 @@ start(Config, Token, Name, Port) ->
     Node = token_cluster:start(Config, Name, Port, [{"BARREL_P2P_TOKEN", Token}], Options),
     Hook = fun(_Step, _Id) -> ok end,
     Specs = [
-        barrel_p2p_singleton:child_spec(#{name => counter, start => {test_counter, start_link, [Hook, 0]}}),
+        barrel_p2p_singleton:child_spec(#{
+            name => counter, quorum => none, start => {test_counter, start_link, [Hook, 0]}
+        }),
         barrel_p2p_shard_children:child_spec(#{
             ring => carts, partitions => 4, start => {test_counter, start_link, [Hook]}
         })

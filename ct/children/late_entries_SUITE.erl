@@ -104,7 +104,9 @@ child_spec(ring, Hook) ->
     Start = {test_counter, start_link, [Hook]},
     barrel_p2p_shard_children:child_spec(#{ring => name, partitions => 1, start => Start});
 child_spec(singleton, Hook) ->
-    barrel_p2p_singleton:child_spec(#{name => name, start => {test_counter, start_link, [Hook, 0]}}).
+    barrel_p2p_singleton:child_spec(#{
+        name => name, quorum => none, start => {test_counter, start_link, [Hook, 0]}
+    }).
 
 init(Child) ->
     {ok, {#{intensity => 0}, [Child]}}.

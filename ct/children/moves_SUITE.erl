@@ -137,7 +137,9 @@ no_state_returns_to_a_drained_node(Config) ->
 a_crashing_singleton_does_not_return_to_a_drained_node(Config) ->
     [A, B, _] = ?config(nodes, Config),
     Call = fun(Request) -> barrel_p2p_singleton:call(name, Request, ?WAIT_MS) end,
-    Spec = barrel_p2p_singleton:child_spec(#{name => name, start => {test_counter, start_link, [fun(_, _) -> ok end, 0]}}),
+    Spec = barrel_p2p_singleton:child_spec(#{
+        name => name, quorum => none, start => {test_counter, start_link, [fun(_, _) -> ok end, 0]}
+    }),
     _ = [run(Config, Node, fun() -> supervise(Spec), Call(add) end) || Node <- [A, B]],
     ?assertEqual(#{}, drain(Config, A, #{})),
     Crash = fun() -> ?assertExit(_, Call(crash)), {node(Call(pid)), Call(count)} end,

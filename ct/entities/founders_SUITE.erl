@@ -234,7 +234,9 @@ start_children() ->
     Children = [
         barrel_p2p_entity:child_spec(Entities#{name => map, store => {map, states}}),
         barrel_p2p_entity:child_spec(Entities#{name => memory, store => memory}),
-        barrel_p2p_singleton:child_spec(#{name => one, start => {test_counter, start_link, [Hook, one]}}),
+        barrel_p2p_singleton:child_spec(#{
+            name => one, quorum => none, start => {test_counter, start_link, [Hook, one]}
+        }),
         barrel_p2p_shard_children:child_spec(#{ring => ring, partitions => 4, start => {test_counter, start_link, [Hook]}})
     ],
     lists:foreach(fun(Child) -> {ok, _} = supervisor:start_child(kernel_safe_sup, Child) end, Children).

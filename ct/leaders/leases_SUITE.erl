@@ -215,7 +215,7 @@ await_leader(Config, Nodes, Name, Leader) ->
 %% Waits until all nodes have the current candidacies of a node.
 await_published(Config, Node, Mark) ->
     Nodes = ?config(nodes, Config),
-    lead(Config, Node, {Node, Mark}, #{}),
+    lead(Config, Node, {Node, Mark}, #{quorum => none}),
     await_leader(Config, Nodes, {Node, Mark}, Node),
     resign(Config, [Node], {Node, Mark}).
 

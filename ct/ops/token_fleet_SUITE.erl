@@ -131,7 +131,7 @@ a_revoked_token_stays_out_after_each_kind_of_restart(Config) ->
     await_members(All -- [Away]),
 
     _ = [watch(Node, Holders) || Node <- Staying],
-    _ = cluster:call(Doomed1, erlang, spawn, [fun() -> _ = barrel_p2p:lead(job), timer:sleep(infinity) end]),
+    _ = cluster:start_candidate(Doomed1, job, #{}),
     cluster:await(Doomed1, fun() -> element(1, barrel_p2p:leader(job)) =:= ok end, ?WAIT_MS),
     Began = os:system_time(millisecond),
     Revoke = token_cluster:revoke(Config, Doomed, ["--node", token_cluster:address(Config, Web)]),

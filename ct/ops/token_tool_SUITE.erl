@@ -175,7 +175,7 @@ an_expiring_token_is_reported_and_replaced_in_its_file(Config) ->
     _ = expect(Config, ["doctor", "--node", "a"], 1, ["of this node (expires|has expired) at [^\n]*\n +make a new one [^\n]* write it to ", File]),
     await_finding(A, token_expired),
     _ = expect(Config, ["ready", "--node", "a"], 1, "the token of the node is expired"),
-    _ = cluster:call(A, erlang, spawn, [fun() -> _ = barrel_p2p:lead(job), timer:sleep(infinity) end]),
+    _ = cluster:start_candidate(A, job, #{}),
     cluster:await_equal(A, fun() -> {barrel_p2p_coordination:status(), barrel_p2p:leader(job)} end, {left, {error, no_leader}}, ?WAIT_MS),
     Write(create(Config, [])),
     cluster:await_equal(A, {barrel_p2p, ready, []}, ok, ?WAIT_MS),

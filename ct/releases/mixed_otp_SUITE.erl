@@ -230,7 +230,8 @@ both_agree_on_owners_and_leaders(Config) ->
     Owners = fun(Node) -> cluster:call(Node, lists, map, [fun barrel_p2p:place/1, keys() ++ lists:seq(1, 100)]) end,
     Agree = fun() -> Own = Owners(Here), lists:usort(Own) =:= [Here, There] andalso Own =:= Owners(There) end,
     ?assert(cluster:poll(Agree, ?WAIT_MS, 100)),
-    _ = cluster:call(There, erlang, spawn, [fun() -> {ok, _} = barrel_p2p:lead(job), timer:sleep(infinity) end]),
+    Lead = fun() -> {ok, _} = barrel_p2p:lead(job, #{quorum => none}), timer:sleep(infinity) end,
+    _ = cluster:call(There, erlang, spawn, [Lead]),
     Leader = fun() -> element(2, barrel_p2p:leader(job)) end,
     [true = cluster:await_equal(Node, Leader, There, ?WAIT_MS) || Node <- [Here, There]].
 

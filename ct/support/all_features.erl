@@ -39,7 +39,7 @@ on_all(Nodes, Fun) ->
 %% The state of the child is the list of its callers, so the second child shows that it was handed over.
 move_singleton(Nodes, First, Second) ->
     Start = fun() ->
-        Options = #{name => ?MODULE, start => {gen_server, start_link, [?MODULE, child, []]}},
+        Options = #{name => ?MODULE, quorum => none, start => {gen_server, start_link, [?MODULE, child, []]}},
         {ok, Pid} = barrel_p2p_singleton:start_link(Options),
         true = unlink(Pid),
         Pid

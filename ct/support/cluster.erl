@@ -394,8 +394,10 @@ run(Ref, Fun, Args) ->
     call(Ref, erlang, apply, [Fun, Args]).
 
 %% @doc Starts a process that is a candidate until it is killed. Returns it with its first role.
+%% It has no quorum unless the options give one.
 -spec start_candidate(node_ref(), Name :: term(), barrel_p2p_leader:options()) -> {pid(), {leader, integer()} | follower}.
-start_candidate(Ref, Name, Options) ->
+start_candidate(Ref, Name, Given) ->
+    Options = maps:merge(#{quorum => none}, Given),
     run(Ref, fun() ->
         Caller = self(),
         Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(Name, Options)}, timer:sleep(infinity) end),

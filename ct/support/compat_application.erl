@@ -36,7 +36,9 @@ stop(_State) ->
 
 init([]) ->
     {ok, {#{intensity => 0}, [
-        barrel_p2p_singleton:child_spec(#{name => singleton, start => {?MODULE, start_child, [singleton]}}),
+        barrel_p2p_singleton:child_spec(#{
+            name => singleton, quorum => none, start => {?MODULE, start_child, [singleton]}
+        }),
         barrel_p2p_shard_children:child_spec(#{start => {?MODULE, start_child, []}})
     ]}}.
 

@@ -18,7 +18,8 @@
 start(Journal) ->
     Caller = self(),
     Pid = spawn(fun() ->
-        {ok, _} = barrel_p2p_singleton:start_link(#{name => singleton, start => {?MODULE, start_child, [Journal, singleton]}}),
+        Start = {?MODULE, start_child, [Journal, singleton]},
+        {ok, _} = barrel_p2p_singleton:start_link(#{name => singleton, quorum => none, start => Start}),
         {ok, Shards} = barrel_p2p_shard_children:start_link(#{start => {?MODULE, start_child, [Journal, partition]}}),
         true = register(shards, Shards),
         ok = barrel_p2p:subscribe_reminders(),
@@ -40,7 +41,7 @@ start_candidate(Journal, Name, Options) ->
     Caller = self(),
     Pid = spawn(fun() ->
         true = register(Name, self()),
-        {ok, Role} = barrel_p2p:lead(Name, Options),
+        {ok, Role} = barrel_p2p:lead(Name, maps:merge(#{quorum => none}, Options)),
         Caller ! {self(), started},
         candidate(Journal, Name, Role)
     end),

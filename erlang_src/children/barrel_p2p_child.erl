@@ -69,9 +69,9 @@
 %%%===================================================================
 
 %% @doc Calls the start function, and blocks until it returns.
--spec start(barrel_p2p_child_context:context(), barrel_p2p_child_options:spec(), HasQuorum :: boolean()) ->
+-spec start(barrel_p2p_child_context:context(), barrel_p2p_child_options:spec(), barrel_p2p_child_admission:lease()) ->
     {ok, child()} | ignore | {error, term()}.
-start(#{set := Set, slot := {_, Index} = Slot, flags := Flags} = Context, Spec, HasQuorum) ->
+start(#{set := Set, slot := {_, Index} = Slot, flags := Flags} = Context, Spec, Lease) ->
     lists:foreach(fun(Flag) -> barrel_p2p_child_context:clear(Flag, Flags) end, [taken, answered, closing]),
     ok = barrel_p2p_child_admission:remove(Set, Index, self()),
     ok = barrel_p2p_child_kept_state:reset_writer(Slot),
@@ -86,7 +86,7 @@ start(#{set := Set, slot := {_, Index} = Slot, flags := Flags} = Context, Spec, 
                 spec = Spec,
                 kind = classify(Pid, Spec),
                 given = Given,
-                gates = [barrel_p2p_child_admission:new({Set, Index}, Pid, Flags, HasQuorum)]
+                gates = [barrel_p2p_child_admission:new({Set, Index}, Pid, Flags, Lease)]
             },
             {ok, await_work(Child)};
         NoChild ->
@@ -329,10 +329,17 @@ send_exit(#child{pid = Pid, spec = #{shutdown := Shutdown}} = Child) ->
     lists:foreach(fun(Taker) -> erlang:monitor(process, Taker, [{tag, taker_down}]) end, Takers),
     Checked = check_trap_exit(Child#child{takers = Takers, taker_exits = []}),
     case Shutdown of
-        brutal_kill -> exit(Pid, kill);
+        brutal_kill -> send_kill(Child);
         _ -> exit(Pid, shutdown)
     end,
     Checked.
+
+%% The lease of a singleton is released after the exit, so none of its workers may remain.
+send_kill(#child{pid = Pid, context = #{set := {singleton, _}}}) ->
+    barrel_p2p_child_processes:kill(Pid);
+send_kill(#child{pid = Pid}) ->
+    true = exit(Pid, kill),
+    ok.
 
 %% @doc Handles a probe, a timer or the process of `prepare_move', and ignores other messages.
 -spec handle_info(term(), child()) -> child().
@@ -355,8 +362,8 @@ handle_info({timeout, Timer, overdue}, #child{timer = Timer} = Child) ->
         true -> start_timer(0, kill, Child);
         false -> start_timer(?HAND_OVER_MS, kill, Child)
     end;
-handle_info({timeout, Timer, kill}, #child{timer = Timer, pid = Pid} = Child) ->
-    true = exit(Pid, kill),
+handle_info({timeout, Timer, kill}, #child{timer = Timer} = Child) ->
+    ok = send_kill(Child),
     Child;
 handle_info({?MODULE, prepared, Pid}, #child{move = #move{preparer = Pid} = Move} = Child) ->
     Child#child{move = Move#move{closing = prepared}};
@@ -429,7 +436,7 @@ await_exit(Timeout, #child{pid = Pid} = Child) ->
     receive
         {'EXIT', Pid, Reason} -> Reason
     after Timeout ->
-        true = exit(Pid, kill),
+        ok = send_kill(Child),
         await_exit(infinity, Child)
     end.
 

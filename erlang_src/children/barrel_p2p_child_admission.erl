@@ -10,18 +10,21 @@
 %% By the runner
 -export([new/4, open/1, close/1, shut/1, is_open/1, count/1, remove/3]).
 %% By a call
--export([find/2, admit/2, finish/2, child/1]).
+-export([find/2, admit/2, is_outdated/1, finish/2, child/1]).
 %% Internal
 -export([create_table/0]).
 
--export_type([gate/0]).
+-export_type([gate/0, lease/0]).
+
+%% Only a singleton with a quorum has one.
+-type lease() :: barrel_p2p_singleton_guard:handle() | none.
 
 -record(gate, {
     key :: {barrel_p2p_child_slots:set(), Index :: non_neg_integer()},
     runner :: pid(),
     child :: pid(),
     flags :: barrel_p2p_child_context:flags(),
-    has_quorum :: boolean(),
+    lease :: lease(),
     counters :: atomics:atomics_ref()
 }).
 
@@ -36,15 +39,15 @@
 -define(CLOSING, 2).
 
 %% @doc Publishes a shut gate for a child of the calling runner.
--spec new(Key, Child :: pid(), barrel_p2p_child_context:flags(), HasQuorum :: boolean()) -> gate() when
+-spec new(Key, Child :: pid(), barrel_p2p_child_context:flags(), lease()) -> gate() when
     Key :: {barrel_p2p_child_slots:set(), Index :: non_neg_integer()}.
-new(Key, Child, Flags, HasQuorum) ->
+new(Key, Child, Flags, Lease) ->
     publish(#gate{
         key = Key,
         runner = self(),
         child = Child,
         flags = Flags,
-        has_quorum = HasQuorum,
+        lease = Lease,
         counters = atomics:new(2, [])
     }).
 
@@ -132,8 +135,13 @@ check_mode(_Passable, _Mode, #gate{flags = Flags} = Gate) ->
     end.
 
 %% After a pause the lease has expired before any process has noticed it.
-has_lease(#gate{has_quorum = true, key = {{singleton, Name}, _}}) -> barrel_p2p_leader:is_leader(Name);
-has_lease(#gate{}) -> true.
+has_lease(#gate{lease = none}) -> true;
+has_lease(#gate{key = {{singleton, Name}, _}}) -> barrel_p2p_leader:is_leader(Name).
+
+%% @doc Whether the child may have a successor, which would not know the calls that it answers now.
+-spec is_outdated(gate()) -> boolean().
+is_outdated(#gate{lease = none}) -> false;
+is_outdated(#gate{lease = Guard}) -> barrel_p2p_singleton_guard:may_have_successor(Guard).
 
 %% @doc Ends an admitted call.
 -spec finish(gate(), answered | unanswered) -> ok.

@@ -24,9 +24,10 @@
     set := barrel_p2p_child_slots:set(),
     index := non_neg_integer(),
     spec := barrel_p2p_child_options:spec(),
-    %% only for a singleton: the fence of the election, and whether it has a lease
+    %% only for a singleton: the fence and the quorum of the election, and its guard
     fence => fence(),
-    has_quorum => boolean(),
+    quorum => barrel_p2p_leader:quorum(),
+    guard => barrel_p2p_singleton_guard:handle(),
     %% those of earlier runners on this node, and the delay before the first start
     failures => non_neg_integer(),
     streak => non_neg_integer(),
@@ -140,6 +141,7 @@ await_gate(Slot, Timeout) ->
 -spec init({Parent :: pid(), args()}) -> {ok, #state{}}.
 init({Parent, #{set := Set, index := Index} = Args}) ->
     _ = process_flag(trap_exit, true),
+    ok = maybe_notify_guard(Args),
     Failures = maps:get(failures, Args, 0),
     State = register_runner(#state{
         args = Args,
@@ -154,6 +156,9 @@ init({Parent, #{set := Set, index := Index} = Args}) ->
         #{delay_ms := Ms} -> {ok, start_timer(start, Ms, State)};
         _ -> {ok, State}
     end.
+
+maybe_notify_guard(#{guard := Guard}) -> barrel_p2p_singleton_guard:add_runner(Guard);
+maybe_notify_guard(#{}) -> ok.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | result().
 handle_call(await_gate, {Pid, _} = From, #state{waiting = Waiting} = State) ->
@@ -346,11 +351,15 @@ make_report(#state{args = #{set := Set, spec := Spec} = Args} = State) ->
         child => Status,
         stateful => is_stateful(State),
         failing => barrel_p2p_child_failures:has_failed(State#state.slot),
-        has_quorum => maps:get(has_quorum, Args, false),
+        has_quorum => excludes_rivals(maps:get(quorum, Args, none)),
         flags => State#state.flags,
         memory => measure_memory(Status, State),
         stop_ms => barrel_p2p_child_options:stop_ms(Spec)
     }.
+
+%% Nodes that have each begun alone all have a lease, so their children are ranked like those without one.
+excludes_rivals(none) -> false;
+excludes_rivals(Quorum) -> not barrel_p2p_quorum:is_alone(barrel_p2p_quorum:new(Quorum)).
 
 child_status(#state{child = {running, Child}}) -> barrel_p2p_child:status(Child);
 child_status(#state{child = launching}) -> starting;
@@ -392,7 +401,7 @@ emit_handover(Step, Since, #state{args = #{set := Set, index := Index}} = State)
 start_child(#state{args = #{spec := Spec} = Args} = Before) ->
     State = send_report(Before#state{child = launching, must_restart = false}),
     ok = notify(starting, State),
-    case barrel_p2p_child:start(context(State), Spec, maps:get(has_quorum, Args, false)) of
+    case barrel_p2p_child:start(context(State), Spec, to_lease(Args)) of
         {ok, Child} ->
             ok = notify({child, barrel_p2p_child:pid(Child)}, State),
             follow_order(State#state{child = {running, Child}, name_waits = 0});
@@ -404,6 +413,9 @@ start_child(#state{args = #{spec := Spec} = Args} = Before) ->
         {error, Reason} ->
             handle_failure(start, Reason, remove_child(State))
     end.
+
+to_lease(#{quorum := Quorum, guard := Guard}) when Quorum =/= none -> Guard;
+to_lease(#{}) -> none.
 
 context(#state{args = #{set := Set}, slot = Slot, fence = Fence, flags = Flags}) ->
     #{runner => self(), set => Set, slot => Slot, fence => Fence, flags => Flags}.

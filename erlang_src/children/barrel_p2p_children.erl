@@ -244,7 +244,7 @@ put_runner(Index, Runner, #children{runners = Runners} = Children) ->
 %%%===================================================================
 
 check_runner(_Index, #runner{status = stopping, pid = Pid} = Runner, _Children) ->
-    ok = kill_runner(Pid),
+    ok = barrel_p2p_child_processes:kill(Pid),
     Runner;
 check_runner(Index, #runner{pid = Pid, status = Status, start = Elapsed} = Runner, Children) ->
     #children{set = Set, spec = #{start_timeout := Timeout}} = Children,
@@ -267,7 +267,7 @@ kill_if_starting(Pid, Slot) ->
         true = erlang:suspend_process(Pid),
         case barrel_p2p_child_slots:get_runner(Slot) of
             #{child := starting} ->
-                ok = kill_runner(Pid),
+                ok = barrel_p2p_child_processes:kill(Pid),
                 true;
             _ ->
                 true = erlang:resume_process(Pid),
@@ -277,18 +277,6 @@ kill_if_starting(Pid, Slot) ->
         %% the runner has exited
         error:Reason when Reason =:= badarg; Reason =:= exited -> false
     end.
-
-kill_runner(Runner) ->
-    case process_info(Runner, links) of
-        {links, Links} ->
-            Started = [Pid || Pid <- Links, is_pid(Pid), is_started_by(Runner, Pid)],
-            lists:foreach(fun(Pid) -> exit(Pid, kill) end, Started ++ [Runner]);
-        undefined ->
-            ok
-    end.
-
-is_started_by(Runner, Pid) ->
-    node(Pid) =:= node() andalso process_info(Pid, parent) =:= {parent, Runner}.
 
 kill_ms(#children{spec = Spec}) ->
     case barrel_p2p_child_options:stop_ms(Spec) of

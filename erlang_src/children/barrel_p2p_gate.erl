@@ -73,10 +73,18 @@ pass(Gate, Request, Deadline, Mode) ->
             Child = barrel_p2p_child_admission:child(Gate),
             Result = call_child(Child, Request, barrel_p2p_time:time_left(Deadline)),
             ok = barrel_p2p_child_admission:finish(Gate, outcome(Result)),
-            Result;
+            check_reply(Result, Gate);
         Refusal ->
             Refusal
     end.
+
+check_reply({reply, _} = Reply, Gate) ->
+    case barrel_p2p_child_admission:is_outdated(Gate) of
+        true -> {failed, lease_expired};
+        false -> Reply
+    end;
+check_reply(Failure, _Gate) ->
+    Failure.
 
 outcome({reply, _}) -> answered;
 outcome(_) -> unanswered.

@@ -32,8 +32,8 @@
 %%% The process in your supervisor is a candidate for the name. It starts the child when it is
 %%% elected, and stops the child when it is revoked. {@link call/3} waits while the child moves.
 %%%
-%%% The state is in memory, so it is lost if its node is killed. Without the option `quorum', each
-%%% side of a netsplit runs a child. See
+%%% The state is in memory, so it is lost if its node is killed. In a netsplit, only the side with
+%%% a majority runs a child, unless you give `quorum => none'. See
 %%% <a href="concepts-leadership.md">docs/concepts/leadership.md</a> and
 %%% <a href="concepts-children.md">docs/concepts/children.md</a>.
 -module(barrel_p2p_singleton).
@@ -69,6 +69,7 @@
 -record(state, {
     name :: term(),
     options :: map(),
+    guard :: barrel_p2p_singleton_guard:handle(),
     spec :: barrel_p2p_child_options:spec(),
     children :: barrel_p2p_children:children(),
     %% `undefined' until the next one begins
@@ -107,7 +108,7 @@ start_link(Options) ->
             Election = maps:remove(name, Others),
             Subject = {"barrel_p2p_singleton:start_link", [name, priority, quorum]},
             case barrel_p2p_child_options:check_others(Subject, fun barrel_p2p_leader:is_option/1, Election) of
-                ok -> gen_server:start_link(?MODULE, {Name, barrel_p2p_mode:relax(Election), Spec}, []);
+                ok -> gen_server:start_link(?MODULE, {Name, Election, Spec}, []);
                 {error, _} = Error -> Error
             end;
         {ok, _, _} ->
@@ -133,7 +134,8 @@ whereis(Name) ->
 
 %% @doc Makes a `gen_server' call to the child, on any node.
 %%
-%% The call waits while the child moves or starts, and the request runs at most once. Exits as `gen_server:call/3' does.
+%% The call waits while the child moves or starts, and the request runs at most once. Exits as `gen_server:call/3' does,
+%% or with `lease_expired' in place of a reply that the child has given when it may have had a successor.
 -spec call(Name :: term(), Request :: term(), timeout()) -> Reply :: term().
 call(Name, Request, Timeout) ->
     barrel_p2p_child_call:call(fun() -> {{singleton, Name}, 0} end, Request, Timeout, {?MODULE, call, [Name, Request, Timeout]}).
@@ -154,27 +156,20 @@ discard_state(Name) ->
 -spec init({Name :: term(), barrel_p2p_leader:options(), barrel_p2p_child_options:spec()}) -> {ok, #state{}} | {stop, term()}.
 init({Name, Election, Spec}) ->
     _ = process_flag(trap_exit, true),
-    Singleton = self(),
+    Guard = barrel_p2p_singleton_guard:start(Name),
     Options = Election#{
+        quorum => barrel_p2p_mode:quorum(Election),
         stop_ms => barrel_p2p_child_options:stop_ms(Spec),
-        supervisor => spawn(fun() -> outlive(Singleton, Name) end),
+        supervisor => barrel_p2p_singleton_guard:pid(Guard),
         delay_ms => ?DELAY_MS,
         tenured => true,
         on_resign => fun() -> close_gate(Name) end
     },
-    case enter(#state{name = Name, options = Options, spec = Spec, children = barrel_p2p_children:new({singleton, Name}, Spec)}) of
+    Children = barrel_p2p_children:new({singleton, Name}, Spec),
+    case enter(#state{name = Name, options = Options, guard = Guard, spec = Spec, children = Children}) of
         {ok, _} = Entered -> Entered;
         {error, Reason} -> {stop, Reason}
     end.
-
-%% If the singleton is killed, its candidacy keeps the lease until this process has seen the child stop.
-outlive(Singleton, Name) ->
-    ok = barrel_p2p_leader_candidacy:await_exit(Singleton),
-    case barrel_p2p_child_slots:get_runner(slot(Name)) of
-        #{pid := Runner} -> barrel_p2p_leader_candidacy:await_exit(Runner);
-        undefined -> ok
-    end,
-    ok.
 
 %% A call that follows `resign' goes to the successor, unless the child is busy.
 close_gate(Name) ->
@@ -263,7 +258,8 @@ start_child(#state{name = Name, options = Options, children = Children} = State)
             _ = erlang:send_after(?CHECK_MS, self(), {check_tenure, Fence}),
             Args = #{
                 fence => Fence,
-                has_quorum => maps:get(quorum, Options, none) =/= none,
+                quorum => map_get(quorum, Options),
+                guard => State#state.guard,
                 failures => State#state.failures,
                 streak => State#state.streak
             },

@@ -194,7 +194,10 @@ remove_oldest(_Fences) ->
 log_failure(Reason) ->
     barrel_p2p_log:report(warning, "the fence of a leader cannot be kept on disk", #{
         reason => Reason,
-        effect => <<"this node takes no part in elections with a quorum; without one, fences rely on the clock after a restart">>,
+        effect => <<
+            "this node takes no part in elections with a quorum, unless it is the only voter; "
+            "then, and without a quorum, fences rely on the clock after a restart"
+        >>,
         remedy => <<
             "set node_dir (or barrel_p2p_map_data_dir, if you use it) "
             "to a directory that this node alone writes"

@@ -83,13 +83,18 @@ is_ready() ->
 
 can_grant(Now) ->
     try ets:lookup(?TABLE, start) of
-        [{_, SilentUntil, _}] when Now < SilentUntil -> false;
+        [{_, SilentUntil, _}] when Now < SilentUntil -> skips_silence(Now);
         [{_, _, Resumed}] -> Now >= Resumed orelse barrel_p2p_ets:select(?TABLE, [{{'_', {'_', '_'}, Resumed}, [], [true]}], 1) =:= [];
         [] -> false
     catch
         %% the application has just stopped
         error:badarg -> false
     end.
+
+skips_silence(Now) ->
+    Quorums = [Quorum || #{quorum := Quorum} <- barrel_p2p_leader_candidates:list()],
+    not lists:any(fun erlang:is_integer/1, Quorums) andalso
+        barrel_p2p_leader_grants:silence_left(Now, barrel_p2p_quorum:memory(), read_table()) =:= 0.
 
 %% A full channel must not suspend the candidate, which has to end its term on time. Such a message is dropped.
 send_all(Message) ->
@@ -108,8 +113,15 @@ save() ->
     Grants = read_table(),
     true = ets:insert(?TABLE, {start, 1 bsl 62, 1 bsl 62}),
     case {barrel_p2p_leader_grants:close(barrel_p2p_time:now_ms(), Grants), barrel_p2p_coordination:uses_leases()} of
-        {{ok, Open}, When} when When =/= never -> barrel_p2p_lease_file:write(Open);
+        {{ok, Open}, When} when When =/= never -> barrel_p2p_lease_file:write(drop_ended(Open));
         _ -> ok
+    end.
+
+%% The candidacies of this node have ended. If it is the only member, only their successors would wait.
+drop_ended(Open) ->
+    case barrel_p2p_directory:size() of
+        0 -> [Lease || {_Key, {Candidacy, _Attempt}} = Lease <- Open, node(Candidacy) =/= node()];
+        _ -> Open
     end.
 
 %% @private
@@ -201,15 +213,24 @@ handle_info({timeout, Timer, sweep}, #state{sweep = Timer, grants = Grants, defe
 handle_info(Message, #state{requests = Requests, storing = Storing} = State) ->
     case gen_server:check_response(Message, Requests, true) of
         {Response, {Key, Asked, Vote}, Rest} ->
-            ok = grant_if_stored(Response, Asked, Vote),
+            ok = grant_if_stored(Response, Asked, Vote, State),
             {noreply, retry_deferred(Key, State#state{requests = Rest, storing = maps:remove(Key, Storing)})};
         _ ->
             {noreply, State}
     end.
 
-grant_if_stored({reply, {ok, Highest}}, #asked{holder = Holder, request = Request}, Vote) ->
+grant_if_stored({reply, {ok, Highest}}, #asked{holder = Holder, request = Request}, Vote, _State) ->
     send_grant(Holder, {Vote, Request, max(Highest, barrel_p2p_quorum:inherited_fence())});
-grant_if_stored(_Failure, _Asked, _Vote) ->
+%% No other voter could stand in for the only one. After a restart its fences rely on the clock.
+grant_if_stored({reply, {error, {disk, _}}}, #asked{holder = Holder} = Asked, {_, _} = Vote, State) when
+    node(Holder) =:= node()
+->
+    Highest = max(State#state.fence, barrel_p2p_fences:highest_stored()),
+    case barrel_p2p_voters:count() of
+        1 -> grant_if_stored({reply, {ok, Highest}}, Asked, Vote, State);
+        _ -> ok
+    end;
+grant_if_stored(_Failure, _Asked, _Vote, _State) ->
     ok.
 
 is_phase({store, Fence}) -> barrel_p2p_fences:is_fence(Fence);

@@ -37,12 +37,11 @@
 %% The options of a candidate.
 %% <ul>
 %% <li>`priority': the highest wins. It is a signed integer of 64 bits, and 0 by default.</li>
-%% <li>`quorum' is `none' by default.</li>
+%% <li>`quorum' is `majority' by default. In the mode `development' it is always `none'.</li>
 %% </ul>
 
 -type quorum() :: none | majority | pos_integer().
-%% The number of nodes that must grant a lease. Without a quorum, each side of a netsplit elects a
-%% leader.
+%% The number of nodes that must grant a lease. With `none', each side of a netsplit elects a leader.
 
 -type candidate() :: #{
     pid := pid(),
@@ -79,6 +78,9 @@
 
 %% @doc Makes the caller a candidate until it resigns or exits. It gets an {@link event()} for each later change.
 %%
+%% Without the option `quorum', a candidate that ranks first waits up to three seconds for its lease. With
+%% `majority' or a number the call does not wait, and returns `{ok, follower}'.
+%%
 %% Errors: `already_candidate' if a process of this node is one, `too_large' if the name exceeds 59 KiB encoded,
 %% `full' if the registry has no room, `not_started' if the application is not running.
 -spec lead(Name :: term(), barrel_p2p:or_list(options())) -> {ok, {leader, fence()} | follower} | {error, error()}.
@@ -86,7 +88,7 @@ lead(Name, Given) ->
     Options = barrel_p2p_options:to_map(Given),
     case barrel_p2p_options:check({"barrel_p2p:lead", [priority, quorum]}, fun is_option/1, Options) of
         ok ->
-            case enter(Name, barrel_p2p_mode:relax(Options)) of
+            case enter(Name, Options#{awaits_lease => not is_map_key(quorum, Options)}) of
                 {ok, _Candidacy, Role} -> {ok, Role};
                 {error, _} = Error -> Error
             end;
@@ -151,8 +153,9 @@ enter(Name, Options) ->
         true ->
             {error, too_deep};
         {ok, Key} ->
+            Args = maps:merge(#{name => Name, key => Key, pid => self(), priority => 0}, Options),
             try
-                start_candidacy(maps:merge(#{name => Name, key => Key, pid => self(), priority => 0, quorum => none}, Options))
+                start_candidacy(Args#{quorum => barrel_p2p_mode:quorum(Options)})
             catch
                 exit:{_, {gen_server, call, _}} -> {error, not_started}
             end;

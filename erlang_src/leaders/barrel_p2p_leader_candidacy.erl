@@ -24,8 +24,11 @@
     quorum := barrel_p2p_leader_election:quorum(),
     %% if present, a revoked candidate calls confirm_stopped/1 within this time
     stop_ms => timeout(),
-    %% with `stop_ms': the process that stops the work if the candidate is killed, and then exits
+    %% With `stop_ms': the process that stops the work if the candidate is killed, and then exits. It gets
+    %% `{barrel_p2p_lease, Expiry}' for each extension of a term, and must end the work at that monotonic time.
     supervisor => pid(),
+    %% enter/1 waits for a lease that is within reach
+    awaits_lease => boolean(),
     %% if there are other members, the candidate waits this long for candidacies that began at the same moment
     delay_ms => non_neg_integer(),
     %% A singleton, which takes office only if this node can work. In a voluntary move it gets the event
@@ -40,7 +43,7 @@
     args :: args(),
     own :: barrel_p2p_leader_election:candidate(),
     %% the candidacy is in the table, and the candidate has the result of `enter/1'
-    entered = false :: boolean(),
+    entered = false :: boolean() | {pending, gen_server:from(), Deadline :: integer()},
     %% the candidacy ends when the work of the candidate has stopped
     ending = false :: boolean(),
     %% a singleton that leads only until its child has moved
@@ -61,6 +64,8 @@
 
 %% A term lasts 8 s, so six requests in a row may be lost.
 -define(REQUEST_MS, 1000).
+%% How long enter/1 waits for a lease. A founding of the voters and a lost request fit into this time.
+-define(ENTER_MS, (3 * ?REQUEST_MS)).
 %% The pause before a call is repeated to a server that restarts.
 -define(RETRY_MS, 10).
 -define(MIN_PRIORITY, -(1 bsl 63)).
@@ -130,6 +135,7 @@ init(#{key := Key, pid := Pid} = Args) ->
         since => since(Key),
         status => waiting,
         fence => 0,
+        alone => false,
         stop_ms => maps:get(stop_ms, Args, 0),
         draining => is_unwilling(Args)
     },
@@ -138,15 +144,13 @@ init(#{key := Key, pid := Pid} = Args) ->
 maybe_require_voters(#{quorum := majority}) -> barrel_p2p_voters:require();
 maybe_require_voters(_Args) -> ok.
 
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {stop, normal, term(), #state{}}.
-handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
+-spec handle_call(term(), gen_server:from(), #state{}) ->
+    {reply, term(), #state{}} | {noreply, #state{}} | {stop, normal, term(), #state{}}.
+handle_call(enter, From, #state{args = #{key := Key}, own = Own} = State) ->
     case add(Key, Own) of
         ok ->
-            Entered = (evaluate(State))#state{entered = true},
-            case Entered#state.own of
-                #{status := leading, fence := Fence} -> {reply, {ok, {leader, Fence}}, Entered};
-                _ -> {reply, {ok, follower}, Entered}
-            end;
+            Pending = {pending, From, barrel_p2p_time:now_ms() + ?ENTER_MS},
+            {noreply, evaluate(State#state{entered = Pending})};
         {error, _} = Error ->
             {stop, normal, Error, State}
     end;
@@ -198,9 +202,7 @@ handle_info({timeout, Timer, evaluate}, #state{timer = Timer} = State) ->
 handle_info({timeout, Timer, rested}, #state{args = #{key := Key, priority := Priority} = Args, resting = Timer} = State) ->
     Standing = #{since => since(Key), priority => Priority, draining => is_unwilling(Args), failing => false},
     {noreply, evaluate(update(Standing, State#state{resting = undefined}))};
-handle_info({barrel_p2p_grant, Grant}, #state{own = #{status := Status, quorum := Quorum}} = State) when
-    Quorum =/= none, Status =/= stopping
-->
+handle_info({barrel_p2p_grant, Grant}, #state{own = #{quorum := Quorum}} = State) when Quorum =/= none ->
     {noreply, count_grant(Grant, count_answer(Grant, State))};
 %% A candidate that was killed has not stopped its work.
 handle_info({'DOWN', _, process, Pid, _}, #state{args = #{pid := Pid, supervisor := Supervisor}, own = #{status := Status}} = State) when
@@ -218,6 +220,8 @@ handle_info(Message, State) ->
 
 %% The lease of a candidate that was not asked to stop is left to expire, because its work may still be running.
 -spec terminate(term(), #state{}) -> ok.
+terminate(normal, #state{entered = {pending, _From, _Deadline}} = State) ->
+    terminate(normal, answer_enter(follower, State));
 terminate(Reason, #state{own = #{status := Status}} = State) ->
     Ended =
         case Status of
@@ -235,7 +239,26 @@ terminate(Reason, #state{own = #{status := Status}} = State) ->
 evaluate(#state{timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
     Current = update(rank(State), update_standing(end_expired_lease(State#state{timer = undefined}))),
-    apply_decision(decide(Current), Current).
+    maybe_answer_enter(apply_decision(decide(Current), Current)).
+
+maybe_answer_enter(#state{entered = {pending, _, _}, own = #{status := leading, fence := Fence}} = State) ->
+    answer_enter({leader, Fence}, State);
+maybe_answer_enter(#state{entered = {pending, _From, Deadline}} = State) ->
+    case barrel_p2p_time:now_ms() < Deadline andalso expects_lease(State) of
+        true -> State;
+        false -> answer_enter(follower, State)
+    end;
+maybe_answer_enter(State) ->
+    State.
+
+expects_lease(#state{args = #{awaits_lease := true}, lease = Lease}) ->
+    Lease =/= undefined andalso barrel_p2p_voters:standing() =:= majority;
+expects_lease(_State) ->
+    false.
+
+answer_enter(Role, #state{entered = {pending, From, _Deadline}} = State) ->
+    gen_server:reply(From, {ok, Role}),
+    State#state{entered = true}.
 
 since(Key) ->
     Now = barrel_p2p_clock:now(microsecond),
@@ -282,8 +305,12 @@ decide_among(#{quorum := Quorum} = Own, Others) ->
             Decision
     end.
 
-apply_decision(follow, #state{own = #{status := stopping}} = State) ->
-    State;
+%% The work may take longer to stop than a term lasts.
+apply_decision(follow, #state{own = #{status := stopping}, lease = Lease} = State) ->
+    case Lease =:= undefined orelse barrel_p2p_leader_lease:is_expired(barrel_p2p_time:now_ms(), Lease) of
+        true -> State;
+        false -> request_lease(State)
+    end;
 apply_decision(_Decision, #state{own = #{yielded := true}} = State) ->
     request_lease(release_lease(State#state{awaiting = undefined}));
 apply_decision(follow, State) ->
@@ -404,7 +431,7 @@ send_request(_Now, #state{lease = undefined}) ->
 send_request(Now, #state{args = #{key := Key}, needed = Needed, lease = Lease}) ->
     barrel_p2p_grantor:request(Key, barrel_p2p_leader_lease:request(Now, Lease), barrel_p2p_quorum:ticket(Needed)).
 
-probe(#state{own = #{status := leading}} = State) ->
+probe(#state{own = #{status := Status}} = State) when Status =/= waiting ->
     State;
 probe(#state{standing = undefined} = State) ->
     probe(State#state{standing = barrel_p2p_leader_standing:new(erlang:unique_integer([monotonic]))});
@@ -442,9 +469,19 @@ apply_outcome({learned, Highest}, #state{args = #{key := Key}, lease = Lease} = 
     Proposed = barrel_p2p_leader_lease:propose(barrel_p2p_fences:successor(max(Highest, Seen)), Lease),
     evaluate(State#state{lease = Proposed, standing = undefined, next_request = barrel_p2p_time:now_ms()});
 apply_outcome({acquired, Fence}, State) ->
-    evaluate(take_office(Fence, State));
+    evaluate(take_office(Fence, extend_term(State)));
 apply_outcome(renewed, State) ->
-    show(#{}, State).
+    extend_term(State).
+
+extend_term(#state{args = Args, lease = Lease, needed = Needed} = State) ->
+    ok = notify_supervisor(barrel_p2p_leader_lease:expiry(Lease), Args),
+    update(#{alone => barrel_p2p_quorum:is_alone(Needed)}, State).
+
+notify_supervisor(Expiry, #{supervisor := Supervisor}) ->
+    Supervisor ! {barrel_p2p_lease, Expiry},
+    ok;
+notify_supervisor(_Expiry, _Args) ->
+    ok.
 
 end_expired_lease(#state{lease = undefined} = State) ->
     State;
@@ -497,7 +534,7 @@ emit_change(#{status := leading, fence := Fence}, _Own, #state{args = #{name := 
 emit_change(_Before, _Own, _State) ->
     ok.
 
-notify(_Event, #state{entered = false}) ->
+notify(_Event, #state{entered = Entered}) when Entered =/= true ->
     ok;
 notify(Event, #state{args = #{name := Name, pid := Pid}}) ->
     Pid ! {barrel_p2p_leader, Name, Event},

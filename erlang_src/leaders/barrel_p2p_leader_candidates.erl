@@ -13,7 +13,7 @@
 -behaviour(gen_server).
 
 %% Reading
--export([key/1, others/1, find_own/1, keys/0, is_used/0]).
+-export([key/1, others/1, find_own/1, keys/0, list/0, is_used/0]).
 %% Writing, by a candidacy
 -export([add/2, publish/2, set_own/3]).
 %% Internal
@@ -79,6 +79,17 @@ find_own(Key) ->
 -spec keys() -> [key()].
 keys() ->
     lists:usort(barrel_p2p_ets:select(?TABLE, [{{{remote, '$1'}, '_'}, [], ['$1']}, {{{own, '$1'}, '_', '_', '_', '_'}, [], ['$1']}])).
+
+%% @doc Returns the candidates of all names, with those of this node.
+-spec list() -> [candidate()].
+list() ->
+    lists:flatmap(fun list/1, keys()).
+
+list(Key) ->
+    case find_own(Key) of
+        {ok, _Candidacy, Own} -> [Own | others(Key)];
+        error -> others(Key)
+    end.
 
 %% @doc Whether this node has a candidate.
 -spec is_used() -> boolean().
@@ -246,7 +257,7 @@ track_quorums(Keys, #state{leased = Before} = State) ->
     State#state{leased = Leased}.
 
 has_quorum(Key) ->
-    lists:any(fun(#{quorum := Quorum}) -> Quorum =/= none end, [Own || {ok, _, Own} <- [find_own(Key)]] ++ others(Key)).
+    lists:any(fun(#{quorum := Quorum}) -> Quorum =/= none end, list(Key)).
 
 set_uses_leases(When) ->
     ok = barrel_p2p_coordination:set_uses_leases(When),

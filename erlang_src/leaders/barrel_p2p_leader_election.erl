@@ -42,6 +42,8 @@
     tenured => true,
     %% it reaches too few nodes for its quorum, see barrel_p2p_leader_standing
     yielded => boolean(),
+    %% its last lease was from a node that had always been the only voter
+    alone => boolean(),
     %% a singleton whose node would lead, but waits because the child keeps failing there
     failing => boolean(),
     _ => _
@@ -59,9 +61,13 @@
 -spec decide(Own :: candidate(), Others :: [candidate()]) -> decision().
 decide(#{status := stopping}, _Others) ->
     follow;
-%% A lease proves that no other candidate leads. One that seems to has not published the end of its term yet.
-decide(#{status := leading, quorum := Quorum} = Own, Others) when Quorum =/= none ->
-    case is_winner(Own, [Other#{status := waiting} || #{status := Status} = Other <- Others, Status =/= stopping]) of
+%% A lease proves that no other candidate of the same voters leads. One that seems to has not published the end
+%% of its term yet. If a rival has led with a higher fence, only a new lease gives a fence above that.
+decide(#{status := leading, quorum := Quorum, fence := Fence} = Own, Others) when Quorum =/= none ->
+    {Rivals, Excluded} = lists:partition(fun(Other) -> is_rival(Own, Other) end, Others),
+    Waiting = [Other#{status := waiting} || #{status := Status} = Other <- Excluded, Status =/= stopping],
+    IsOutbid = leader(Rivals) =:= error andalso highest_fence(Rivals) >= Fence,
+    case is_winner(Own, Rivals ++ Waiting) andalso not IsOutbid of
         true -> stay;
         false -> step_down
     end;
@@ -78,6 +84,13 @@ decide(#{status := waiting} = Own, Others) ->
         [] -> take_office;
         Busy -> {await, [node(Pid) || #{pid := Pid} <- Busy], handover_ms(lists:max([Ms || #{stop_ms := Ms} <- Busy]))}
     end.
+
+%% Whether a candidate can lead in spite of this lease, and no tenure decides between the two.
+is_rival(#{tenured := true}, #{tenured := true}) -> false;
+is_rival(_Own, #{quorum := none}) -> true;
+is_rival(#{alone := true}, _Other) -> true;
+is_rival(_Own, #{alone := true}) -> true;
+is_rival(_Own, _Other) -> false.
 
 %% Of two leading singletons, the one that loses its tenure resigns. A candidate of lead/2 has none, and needs the rank.
 without_contested(Own, Others) ->

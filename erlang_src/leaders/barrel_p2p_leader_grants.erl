@@ -7,7 +7,7 @@
 -module(barrel_p2p_leader_grants).
 
 %% API
--export([new/1, grant/4, grant/5, release/4, is_held/2, remove_expired/2, count/1]).
+-export([new/1, grant/4, grant/5, release/4, is_held/2, silence_left/3, remove_expired/2, count/1]).
 %% Changes of the voters
 -export([read_duties/3, take_over/4, inherited/1, set_inherited/2]).
 %% Restarts
@@ -57,6 +57,8 @@ grant(Now, Name, {Candidate, _Attempt} = Holder, Memory, #grants{inherited = {_,
         false -> refused
     end.
 
+%% @doc Returns for how many milliseconds the node still grants nothing.
+-spec silence_left(Now :: integer(), barrel_p2p_quorum:memory(), grants()) -> non_neg_integer().
 silence_left(Now, Memory, #grants{silent_until = Own, inherited = {Inherited, _}}) ->
     Ends =
         case Memory of

@@ -10,7 +10,7 @@
 -module(barrel_p2p_quorum).
 
 %% The requester
--export([new/1, ticket/1, size/1, is_vote/1, is_reached/2, find_latest/2]).
+-export([new/1, ticket/1, size/1, is_alone/1, is_vote/1, is_reached/2, find_latest/2]).
 %% The voter
 -export([vote/1, check_ticket/2, to_own/3, memory/0, inherited_fence/0]).
 %% The reachable voters
@@ -28,7 +28,8 @@
 -type ticket() :: barrel_p2p_voter_value:id() | members | unfounded.
 %% A requester counts each vote once. Its own node is `local', whose name may change.
 -type vote() :: {barrel_p2p_voter_value:id(), barrel_p2p_voter_value:voter()} | node() | local.
-%% An `informed' voter knows all that it has granted, because it was no voter before its start.
+%% An `informed' voter knows all that it has granted to other nodes: before its start it was no voter, or
+%% the only member.
 -type memory() :: informed | restarted.
 %% `reachable' has all reachable members, with their current names.
 -type voters() :: #{value := value(), reachable := [barrel_p2p_voter_value:voter()]}.
@@ -89,6 +90,12 @@ size(majority) ->
 size(Size) ->
     Size.
 
+%% @doc Whether a quorum is the one voter of a cluster that has never had another. Its leases say
+%% nothing about the nodes that it meets later.
+-spec is_alone(quorum()) -> boolean().
+is_alone({majority, #{stage := Stage, old := [_], new := [_]}, _Least}) -> Stage =/= shared;
+is_alone(_Quorum) -> false.
+
 %% @doc Whether a term of another node has the form of a vote.
 -spec is_vote(term()) -> boolean().
 is_vote({_Ticket, {Disk, Name}}) -> is_binary(Disk) andalso is_binary(Name);
@@ -139,14 +146,16 @@ check_ticket(Ticket, #{id := Id, voter := Voter, memory := Memory}) ->
 check_ticket(_Ticket, none) ->
     refused.
 
-%% @doc Returns the state of a node with this value. Pure.
--spec to_own(value() | none, barrel_p2p_voter_value:voter() | none, memory()) -> own() | none.
+%% @doc Returns the state of a node with this value. Pure. For `alone', see
+%% {@link barrel_p2p_voter_solitude}.
+-spec to_own(value() | none, barrel_p2p_voter_value:voter() | none, memory() | alone) -> own() | none.
 to_own(none, _Voter, _Memory) ->
     none;
 to_own(Value, Voter, Memory) ->
     Own = #{id => barrel_p2p_voter_value:id(Value), voter => Voter},
     case {barrel_p2p_voter_value:is_presumed(Value), Value} of
         {true, _} -> none;
+        {false, _} when Memory =:= alone -> Own#{memory => informed};
         %% an earlier run may have granted leases by names, or in a lineage of its own
         {false, #{stage := founding}} -> Own#{memory => restarted};
         {false, _} -> Own#{memory => Memory}

@@ -27,7 +27,7 @@
     announcements :: barrel_p2p_voter_announcements:announcements(),
     writer = barrel_p2p_voter_writer:new() :: barrel_p2p_voter_writer:writer(),
     machine :: barrel_p2p_voter_machine:machine() | undefined,
-    memory = informed :: barrel_p2p_quorum:memory(),
+    memory = informed :: barrel_p2p_quorum:memory() | alone,
     %% prepares the answer to a step
     task :: {barrel_p2p_voter_machine:answer_id(), pid()} | undefined
 }).
@@ -72,7 +72,8 @@ apply_event(Event, View, #driver{machine = Before} = Driver) ->
     Complete = barrel_p2p_voter_machine:complete_view(View, Machine),
     lists:foreach(fun perform/1, Effects),
     Announcements = barrel_p2p_voter_announcements:publish(Complete, Driver#driver.announcements),
-    Memory = update_memory(barrel_p2p_voter_machine:stored(Before), Complete, Driver#driver.memory),
+    Known = update_memory(barrel_p2p_voter_machine:stored(Before), Complete, Driver#driver.memory),
+    Memory = note_solitude(barrel_p2p_voter_machine:value(Machine), Known),
     Saved = save(Complete, Driver#driver{machine = Machine, announcements = Announcements, memory = Memory}),
     Answered = lists:foldl(fun answer/2, Saved, [Effect || {answer, _, _, _, _} = Effect <- Effects]),
     ok = barrel_p2p_voter_names:remove_absent(value(Saved), Complete),
@@ -86,6 +87,13 @@ update_memory(#{disk := Before}, View, Memory) ->
     case barrel_p2p_voter_member:own(View) of
         #{disk := Before} -> Memory;
         #{} -> informed
+    end.
+
+%% That lasts, so a member that joins soon afterwards does not silence the grantor of a leader.
+note_solitude(Value, Memory) ->
+    case barrel_p2p_voter_solitude:may_skip_silence(Value) of
+        true -> alone;
+        false -> Memory
     end.
 
 %% @doc See {@link barrel_p2p_voter_writer:keep_file/1}.

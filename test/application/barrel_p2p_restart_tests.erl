@@ -150,7 +150,8 @@ may_restart([_], _) -> true.
 check_leader([candidacies | _], _Fence) ->
     ?assertEqual({barrel_p2p_leader, name, revoked}, next_message()),
     test_groups:await(fun() -> barrel_p2p_leader:list() =:= [] end),
-    ?assertMatch({ok, {leader, _}}, barrel_p2p:lead(name));
+    %% the lease of a killed candidacy is left to expire
+    ?assertMatch({ok, {leader, _}}, barrel_p2p:lead(name, #{quorum => none}));
 check_leader(_Path, Fence) ->
     ?assertEqual({ok, Fence}, barrel_p2p:fence(name)).
 

@@ -47,8 +47,19 @@ a_leader_without_a_quorum_needs_the_single_highest_fence_test() ->
 
 a_leader_with_a_lease_yields_only_to_a_higher_priority_test() ->
     Own = #{status => leading, quorum => 2, fence => 1},
-    ?assertEqual(stay, decide(Own, [#{status => leading, since => 0, fence => 9}])),
+    ?assertEqual(stay, decide(Own, [#{status => leading, quorum => 2, since => 0, fence => 9}])),
     ?assertEqual(step_down, decide(Own, [#{priority => 1}])).
+
+of_two_leaders_without_a_common_quorum_exactly_one_stays_test() ->
+    Kinds = [#{quorum => none}, #{quorum => majority}, #{quorum => majority, alone => true}],
+    Pairs = [{Old, Young} || Old <- Kinds, Young <- Kinds] -- [{#{quorum => majority}, #{quorum => majority}}],
+    Check = fun({OldKind, YoungKind}) ->
+        Old = candidate(a@h, OldKind#{status => leading, since => 1, fence => 2}),
+        Young = candidate(b@h, YoungKind#{status => leading, since => 2, fence => 1}),
+        Decisions = {barrel_p2p_leader_election:decide(Old, [Young]), barrel_p2p_leader_election:decide(Young, [Old])},
+        ?assertEqual({stay, step_down}, Decisions, {OldKind, YoungKind})
+    end,
+    lists:foreach(Check, Pairs).
 
 of_two_leaders_the_one_that_stays_is_shown_test() ->
     [Old, Young] = [candidate(a@h, #{status => leading, since => Since}) || Since <- [1, 2]],

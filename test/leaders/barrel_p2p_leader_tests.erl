@@ -20,6 +20,9 @@ leader_test_() ->
         fun a_node_has_one_candidate_for_a_name/0,
         fun a_restarted_candidate_leads_at_once/0,
         fun bad_input_is_refused/0,
+        fun the_default_quorum_is_a_majority_outside_development/0,
+        fun a_node_without_a_majority_follows_by_default/0,
+        fun a_leader_with_a_lease_gets_a_fence_above_that_of_one_without/0,
         fun a_follower_is_elected_above_the_fence_of_its_predecessor/0,
         fun a_higher_priority_revokes_the_leader/0,
         fun the_survivor_of_two_leaders_gets_a_higher_fence/0,
@@ -113,17 +116,44 @@ bad_input_is_refused() ->
     ?assertEqual({ok, false}, {barrel_p2p:resign(<<0:61000/unit:8>>), barrel_p2p:is_leader(<<0:61000/unit:8>>)}),
     ?assertMatch({ok, {leader, _}}, barrel_p2p:lead(<<0:(59 * 1024 - 6)/unit:8>>)).
 
+the_default_quorum_is_a_majority_outside_development() ->
+    {ok, {leader, _}} = barrel_p2p:lead(name),
+    ?assertEqual({ok, follower}, barrel_p2p:lead(given, #{quorum => majority})),
+    ok = application:set_env(barrel_p2p, mode, development),
+    try
+        {ok, {leader, _}} = barrel_p2p:lead(relaxed)
+    after
+        application:unset_env(barrel_p2p, mode)
+    end,
+    Quorums = [{Name, Quorum} || #{name := {ok, Name}, candidates := [#{quorum := Quorum}]} <- barrel_p2p_leader:list()],
+    ?assertEqual([{given, majority}, {name, majority}, {relaxed, none}], lists:sort(Quorums)).
+
+a_node_without_a_majority_follows_by_default() ->
+    put_member(b@h, 1, unreachable),
+    ?assertEqual({ok, follower}, barrel_p2p:lead(name)),
+    ?assertMatch({ok, {leader, _}}, lead(plain)).
+
+a_leader_with_a_lease_gets_a_fence_above_that_of_one_without() ->
+    {ok, {leader, Own}} = barrel_p2p:lead(name),
+    Other = Own + (1 bsl 40),
+    publish(#{status => leading, fence => Other}),
+    publish(#{status => waiting, fence => Other}),
+    ?assertEqual(revoked, event()),
+    ?assertEqual({elected, Other + 1}, event()),
+    publish(#{status => leading, fence => Other, since => 0}),
+    ?assertEqual(revoked, event()).
+
 a_follower_is_elected_above_the_fence_of_its_predecessor() ->
     InAnHour = barrel_p2p_hlc:pack({hlc, os:system_time(millisecond) + 3600000, 0}),
     publish(#{status => leading, fence => InAnHour, since => os:system_time(microsecond) + 3600000000}),
-    ?assertEqual({ok, follower}, barrel_p2p:lead(name)),
+    ?assertEqual({ok, follower}, lead(name)),
     ?assertEqual({ok, b@h, remote_pid(b@h, 1)}, barrel_p2p:leader(name)),
     %% as when its node is unreachable, so the fence is known from nothing else
     report([test_groups:entry_down(?SPACE, b@h, 1)]),
     ?assertEqual({elected, InAnHour + 1}, event()).
 
 a_higher_priority_revokes_the_leader() ->
-    {ok, {leader, _}} = barrel_p2p:lead(name),
+    {ok, {leader, _}} = lead(name),
     publish(#{since => 0}),
     publish(#{priority => 1}),
     ?assertEqual({revoked, false}, {event(), barrel_p2p:is_leader(name)}),
@@ -131,7 +161,7 @@ a_higher_priority_revokes_the_leader() ->
     ?assertMatch({elected, _}, event()).
 
 the_survivor_of_two_leaders_gets_a_higher_fence() ->
-    {ok, {leader, Own}} = barrel_p2p:lead(name),
+    {ok, {leader, Own}} = lead(name),
     Other = Own + (1 bsl 40),
     publish(#{status => leading, fence => Other}),
     ?assertEqual({elected, Other + 1}, event()),
@@ -140,18 +170,18 @@ the_survivor_of_two_leaders_gets_a_higher_fence() ->
 
 a_predecessor_that_does_not_stop_is_replaced() ->
     publish(#{status => leading}),
-    ?assertEqual({ok, follower}, barrel_p2p:lead(name, #{priority => 1})),
+    ?assertEqual({ok, follower}, barrel_p2p:lead(name, #{priority => 1, quorum => none})),
     ?assertMatch({elected, _}, event()),
     ?assertMatch(#{forced_elections := 1, elections := 1}, barrel_p2p_coordination:counts()).
 
 a_leader_with_the_fence_of_another_gets_a_higher_one() ->
-    {ok, {leader, Fence}} = barrel_p2p:lead(name),
+    {ok, {leader, Fence}} = lead(name),
     publish(#{status => leading, fence => Fence}),
     ?assertMatch({elected, Higher} when Higher > Fence, event()).
 
 an_older_candidate_that_hangs_in_its_stop_is_replaced() ->
     publish(#{status => stopping, since => 0, priority => 1}),
-    ?assertEqual({ok, follower}, barrel_p2p:lead(name)),
+    ?assertEqual({ok, follower}, lead(name)),
     ?assertMatch({elected, _}, event()),
     publish(#{status => stopping, since => 1, priority => 1}),
     _ = sys:get_state(candidacy()),
@@ -160,7 +190,7 @@ an_older_candidate_that_hangs_in_its_stop_is_replaced() ->
     ?assertEqual(revoked, event()).
 
 a_blocked_logger_does_not_delay_the_revocation() ->
-    {ok, {leader, _}} = barrel_p2p:lead(name),
+    {ok, {leader, _}} = lead(name),
     {Test, Candidacy} = {self(), candidacy()},
     Block = fun
         (_Event, _) when self() =:= Candidacy -> Test ! blocked, receive continue -> stop end;
@@ -211,7 +241,7 @@ a_request_without_a_known_ticket_takes_no_lease() ->
     ?assertMatch([_], request_as_other(<<"name">>)).
 
 malformed_entries_and_requests_are_ignored() ->
-    {ok, {leader, _}} = barrel_p2p:lead(name),
+    {ok, {leader, _}} = lead(name),
     Before = barrel_p2p_leader:list(),
     Invalid = [{pid, self()}, {pid, none}, {fence, 1 bsl 70}, {since, -1}, {status, king}, {stop_ms, 1 bsl 70}, {quorum, 0}, {draining, 1}],
     _ = [publish(#{priority => 9, Key => Value}) || {Key, Value} <- Invalid],
@@ -223,18 +253,18 @@ malformed_entries_and_requests_are_ignored() ->
 
 candidacies_outlive_the_servers_of_the_library() ->
     end_silent_start(),
-    {ok, {leader, Plain}} = barrel_p2p:lead(plain),
+    {ok, {leader, Plain}} = lead(plain),
     {ok, follower} = barrel_p2p:lead(leased, #{quorum => 1}),
     Leased = receive {barrel_p2p_leader, leased, {elected, Fence}} -> Fence end,
     publish(#{status => leading}),
-    {ok, follower} = barrel_p2p:lead(name),
+    {ok, follower} = lead(name),
     Servers = [barrel_p2p_leader_candidates, barrel_p2p_ring_default, barrel_p2p_grantor, barrel_p2p_fences, barrel_p2p_voter_server],
     _ = [
         begin
             restart(Server),
             ?assertEqual({Server, {ok, Plain}, {ok, Leased}}, {Server, barrel_p2p:fence(plain), barrel_p2p:fence(leased)}),
             ?assertEqual({ok, b@h, remote_pid(b@h, 1)}, barrel_p2p:leader(name)),
-            ?assertEqual({error, already_candidate}, barrel_p2p:lead(name))
+            ?assertEqual({error, already_candidate}, lead(name))
         end
      || Server <- Servers ++ [barrel_p2p_coordination_sup, barrel_p2p_entries]
     ],
@@ -259,7 +289,7 @@ a_candidate_enters_while_the_servers_restart() ->
             Pid = whereis(Server),
             ok = sys:suspend(Pid),
             Candidate = spawn_link(fun() ->
-                {ok, Role} = barrel_p2p:lead(Server),
+                {ok, Role} = lead(Server),
                 _ = Role =:= follower andalso receive {barrel_p2p_leader, _, {elected, _}} -> ok end,
                 Test ! {self(), barrel_p2p:is_leader(Server)}
             end),
@@ -273,7 +303,7 @@ a_candidate_enters_while_the_servers_restart() ->
 a_leader_stays_visible_while_its_gossip_node_restarts() ->
     put_member(b@h, 1, up),
     publish(#{status => leading}),
-    {ok, follower} = barrel_p2p:lead(name),
+    {ok, follower} = lead(name),
     put_member(b@h, 2, up),
     report([test_groups:entry_down(?SPACE, b@h, 1)]),
     publish(#{status => leading}),
@@ -285,10 +315,10 @@ a_leader_stays_visible_while_its_gossip_node_restarts() ->
     ?assertMatch({elected, _}, event()).
 
 leaders_are_revoked_when_coordination_stops() ->
-    {ok, {leader, _}} = barrel_p2p:lead(name),
+    {ok, {leader, _}} = lead(name),
     ok = barrel_p2p_sup:stop_coordination(),
     ?assertEqual({revoked, false}, {event(), barrel_p2p:is_leader(name)}),
-    ?assertEqual({error, not_started}, barrel_p2p:lead(name)).
+    ?assertEqual({error, not_started}, lead(name)).
 
 a_request_that_overtakes_a_release_is_granted() ->
     end_silent_start(),
@@ -341,7 +371,7 @@ a_candidate_without_a_quorum_yields_until_no_other_stands() ->
 
 a_candidate_that_has_yielded_is_not_awaited() ->
     publish(#{status => stopping, yielded => true, priority => 1}),
-    ?assertMatch({ok, {leader, _}}, barrel_p2p:lead(name)).
+    ?assertMatch({ok, {leader, _}}, lead(name)).
 
 one_write_covers_all_waiting_fences() ->
     First = barrel_p2p_fences:issue(0),
@@ -434,7 +464,7 @@ add_participants(Nodes) ->
     await(fun() -> Nodes -- maps:get(participants, barrel_p2p_shard:info()) =:= [] end).
 
 a_singleton_stops_its_child_before_it_hands_over() ->
-    Singleton = start_singleton(self(), []),
+    Singleton = start_singleton(self(), [{quorum, none}]),
     Child = started(),
     await(fun() -> barrel_p2p_singleton:whereis(name) =:= Child end),
     publish(#{priority => 1}),
@@ -480,10 +510,10 @@ assert_lease_is_held_until_the_child_has_stopped(Status, End) ->
 a_restarted_singleton_waits_for_its_former_child() ->
     process_flag(trap_exit, true),
     Test = self(),
-    Singleton = start_singleton(Test, []),
+    Singleton = start_singleton(Test, [{quorum, none}]),
     {Child, Candidacy} = {started(), candidacy()},
     kill(Singleton),
-    Parent = spawn_link(fun() -> start_singleton(Test, []), receive stop -> exit(shutdown) end end),
+    Parent = spawn_link(fun() -> start_singleton(Test, [{quorum, none}]), receive stop -> exit(shutdown) end end),
     await(fun() -> is_awaited(Candidacy) end),
     ?assertNot(barrel_p2p:is_leader(name)),
     Child ! finish,
@@ -532,6 +562,9 @@ publish(Changes) ->
     %% the second update is sent when the first one is acknowledged
     _ = [begin barrel_p2p_leader_candidates:sync(), barrel_p2p_entries:stats() end || _ <- [first, second]],
     ok.
+
+lead(Name) ->
+    barrel_p2p:lead(Name, #{quorum => none}).
 
 event() ->
     receive

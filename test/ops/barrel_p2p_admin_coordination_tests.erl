@@ -22,7 +22,7 @@ coordination_test_() ->
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 60, Case}} || Case <- Cases]}.
 
 leaders_are_listed_and_counted() ->
-    {ok, {leader, Fence}} = barrel_p2p:lead({job, 1}),
+    {ok, {leader, Fence}} = barrel_p2p:lead({job, 1}, #{quorum => none}),
     {ok, follower} = barrel_p2p:lead(ledger, #{quorum => 2}),
     put_candidate({job, 1}, #{priority => -1}),
     Job = #{name => {job, 1}, hidden => false, leader => node(), fence => Fence, quorum => none, candidates => 2},

@@ -133,7 +133,7 @@ start_work(Cluster, Node) ->
 start_features() ->
     Child = {gen_event, start_link, []},
     Started = [
-        barrel_p2p_singleton:start_link(#{name => plain, start => Child}),
+        barrel_p2p_singleton:start_link(#{name => plain, start => Child, quorum => none}),
         barrel_p2p_singleton:start_link(#{name => strict, start => Child, quorum => majority}),
         barrel_p2p_entity:start_link(#{name => 'Elixir.Cart', module => ?MODULE, store => {map, carts}}),
         barrel_p2p_queue:start_link(#{queue => mail, run => {?MODULE, run}, max_attempts => 1})

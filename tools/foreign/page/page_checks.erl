@@ -261,7 +261,7 @@ status(From, To, Path) ->
 -spec start_service(Name :: term()) -> ok.
 start_service(Name) ->
     Pid = spawn(fun() ->
-        {ok, _} = barrel_p2p:lead(Name),
+        {ok, _} = barrel_p2p:lead(Name, #{quorum => none}),
         timer:sleep(infinity)
     end),
     barrel_p2p:register_service(Name, Pid, #{}).

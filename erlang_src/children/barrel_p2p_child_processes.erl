@@ -1,0 +1,28 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Kills a process together with those that it has started. The functions run in the caller.
+%%%
+%%% A worker that traps exits would outlive its killed supervisor until the end of its callback.
+-module(barrel_p2p_child_processes).
+
+%% API
+-export([kill/1, list_started/1]).
+
+%% @doc Kills a process and its linked descendants. A parent goes first, so that it restarts nothing.
+-spec kill(pid()) -> ok.
+kill(Pid) ->
+    Started = list_started(Pid),
+    true = exit(Pid, kill),
+    lists:foreach(fun kill/1, Started).
+
+%% @doc Returns the local processes that a process has spawned and is linked to.
+-spec list_started(pid()) -> [pid()].
+list_started(Parent) ->
+    case read_info(Parent, links) of
+        {links, Links} -> [Pid || Pid <- Links, read_info(Pid, parent) =:= {parent, Parent}];
+        undefined -> []
+    end.
+
+read_info(Pid, Item) when is_pid(Pid), node(Pid) =:= node() -> process_info(Pid, Item);
+read_info(_PortOrRemote, _Item) -> undefined.
