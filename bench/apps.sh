@@ -15,6 +15,7 @@
 #   bash bench/apps.sh stores [PART]  the Raft store beside the map store: writes, growth, idle; about 5 minutes, needs ra
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh jobs [N]       backlogs of 10000 and 100000 jobs; about 2 minutes
+#   bash bench/apps.sh jobs add       the latency of adding a job, by default and with one copy
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N [OPTION...]  N small nodes: joining, memory, names, calls and a kill
 #       --millicores N   the processor share of each node; needs root
@@ -116,6 +117,7 @@ case "$part" in
         case "${2:-}" in
             '') arguments=(-backlogs 10000 100000) ;;
             10000 | 100000) arguments=(-backlogs "$2") ;;
+            add) arguments=(-add) ;;
             *) usage ;;
         esac
         ;;

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Measures how fast a queue works off a backlog of empty jobs.
+%%% @doc Measures how fast a queue works off a backlog of empty jobs, and how long `add' takes.
 %%%
 %%% The first jobs block the workers until every node has the backlog. The time ends when no node
 %%% stores a job. The run fails unless each job has run once.
@@ -15,11 +15,32 @@
 -define(QUEUE, bench).
 -define(ROUNDS, 3).
 -define(CALLERS, 100).
+-define(ADDS, 1000).
 -define(WAIT_MS, 600000).
 
 -spec main() -> no_return().
 main() ->
-    barrel_p2p_bench_services:main(fun run/0).
+    case init:get_argument(add) of
+        {ok, _} -> barrel_p2p_bench_services:main(fun print_adding/0);
+        error -> barrel_p2p_bench_services:main(fun run/0)
+    end.
+
+print_adding() ->
+    io:format("Erlang/OTP ~s~n", [erlang:system_info(otp_release)]),
+    Header = ["nodes", "options", "median, us", "99th percentile, us", "adds a second of 100 callers"],
+    barrel_p2p_bench_table:print(Header, lists:flatmap(fun time_adding/1, [1, 3])).
+
+%% The jobs are due in a day, so that no worker is needed.
+time_adding(Size) ->
+    {ok, Cluster} = ?CLUSTER:start(Size, #{name => jobs}),
+    [First | _] = ?CLUSTER:nodes(Cluster),
+    Measure = fun({Label, Options}) ->
+        Time = fun() -> time_adds(Label, Options#{delay => timer:hours(24)}) end,
+        [Size, Label | ?CLUSTER:call(Cluster, First, Time, [])]
+    end,
+    Rows = lists:map(Measure, [{"default", #{}}, {"`copies => 1`", #{copies => 1}}]),
+    ok = ?CLUSTER:stop(Cluster),
+    Rows.
 
 run() ->
     {ok, [Backlogs]} = init:get_argument(backlogs),
@@ -32,9 +53,9 @@ run() ->
 
 %% With a quorum, the large backlog would take minutes.
 clusters(10000) ->
-    [{"1 node", 1, #{}}, {"3 nodes", 3, #{}}, {"3 nodes, `quorum`", 3, #{quorum => majority}}];
+    [{"1 node", 1, #{}}, {"3 nodes", 3, #{}}, {"3 nodes, `quorum => none`", 3, #{quorum => none}}];
 clusters(_Jobs) ->
-    [{"1 node", 1, #{}}, {"3 nodes", 3, #{}}].
+    [{"1 node", 1, #{}}, {"3 nodes, `quorum => none`", 3, #{quorum => none}}].
 
 median_rate(Size, Jobs, Options) ->
     Rates = [measure(Size, Jobs, Options) || _ <- lists:seq(1, ?ROUNDS)],
@@ -83,8 +104,18 @@ is_ring_settled(Nodes) ->
     lists:sort(proplists:get_keys(Places)) =:= lists:sort(Nodes) andalso
         lists:all(IsOwner, proplists:get_all_values(node(), Places)).
 
+%% The first call opens the map on all nodes, and does not count.
+time_adds(Label, Options) ->
+    Add = fun(Key) -> ok = barrel_p2p_queue:add(?QUEUE, {Label, Key}, <<"ada@example.com">>, Options) end,
+    ok = Add(first),
+    Times = lists:sort([element(1, timer:tc(Add, [{alone, N}])) || N <- lists:seq(1, ?ADDS)]),
+    {Us, ok} = timer:tc(fun() -> add_in_parallel(Add, 10 * ?ADDS) end),
+    [lists:nth(?ADDS div 2, Times), lists:nth(?ADDS * 99 div 100, Times), 10 * ?ADDS * 1000000 div Us].
+
 add_jobs(Jobs) ->
-    Add = fun(Key) -> ok = barrel_p2p_queue:add(?QUEUE, Key, <<"ada@example.com">>) end,
+    add_in_parallel(fun(Key) -> ok = barrel_p2p_queue:add(?QUEUE, Key, <<"ada@example.com">>) end, Jobs).
+
+add_in_parallel(Add, Jobs) ->
     Shares = [lists:seq(First, Jobs, ?CALLERS) || First <- lists:seq(1, ?CALLERS)],
     _ = ?CLUSTER:in_parallel([fun() -> lists:foreach(Add, Keys) end || Keys <- Shares]),
     ok.

@@ -291,7 +291,8 @@ restart(Config, Nodes) ->
     lists:foreach(fun(Node) -> start_quorum(Config, Node) end, Nodes).
 
 remind(Config, Node, Keys, Ms) ->
-    run(Config, Node, fun() -> lists:foreach(fun(Key) -> ok = barrel_p2p:remind_after(Key, Ms, later) end, Keys) end).
+    Remind = fun(Key) -> ok = barrel_p2p:remind_after(Key, Ms, later, #{copies => 1}) end,
+    run(Config, Node, fun() -> lists:foreach(Remind, Keys) end).
 
 %% Sets reminders for the partitions of a node that is about to fail, and waits until all nodes have them or they have fired.
 set_reminders(Config, Owner, Mark) ->

@@ -139,7 +139,7 @@ start_workers(Config, Options) ->
 
 start_worker(Config, Node, Given) ->
     Entry = #{key => tick, schedule => "* * * * * *", payload => ?config(journal, Config)},
-    Options = maps:merge(#{queue => jobs, run => {?MODULE, job}, cron => [Entry]}, Given),
+    Options = maps:merge(#{queue => jobs, run => {?MODULE, job}, cron => [Entry], quorum => none}, Given),
     Child = (barrel_p2p_queue:child_spec(Options))#{restart => temporary},
     {ok, _} = run(Config, Node, fun() -> supervisor:start_child(kernel_safe_sup, Child) end).
 

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The options `if_absent' and `copies' of a job, on three nodes.
+%%% @doc Adding, replacing and cancelling a job on three nodes: what `ok' promises.
 -module(job_adding_SUITE).
 -tier(fast).
 
@@ -10,16 +10,17 @@
 
 -compile([export_all, nowarn_export_all]).
 
--import(six_nodes, [run/3]).
+-import(six_nodes, [run/3, await_equal/4]).
 
 -define(CLUSTER, barrel_p2p_test_cluster).
+-define(HOUR_MS, 3600000).
 -define(UNIQUE, #{if_absent => true}).
 
 suite() ->
     [prove:timetrap(5, 10)].
 
 all() ->
-    [{group, three}].
+    [{group, three}, {group, shrinking}].
 
 groups() ->
     [
@@ -31,11 +32,14 @@ groups() ->
             nodes_without_claims_are_skipped,
             a_refused_job_is_not_stored,
             a_cut_node_confirms_no_job,
+            a_cancel_removes_a_job_that_its_node_has_not_received,
+            a_netsplit_confirms_changes_only_where_no_former_job_can_begin,
             a_confirmed_job_outlives_its_node
-        ]}
+        ]},
+        {shrinking, [], [the_default_copies_follow_the_voters]}
     ].
 
-init_per_group(three, Before) ->
+init_per_group(_Group, Before) ->
     Cluster = cluster:start_joined(Before, 3, []),
     Config = [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Before],
     queue_nodes:await_stored(Config, 0),
@@ -76,12 +80,101 @@ a_refused_job_is_not_stored(Config) ->
 
 a_cut_node_confirms_no_job(Config) ->
     [A, B, C] = ?config(nodes, Config),
-    Add = fun(Options) -> run(Config, C, fun() -> add(cut, Options#{copies => 2}) end) end,
+    Add = fun(Options) -> run(Config, C, fun() -> add(cut, Options) end) end,
     ok = ?CLUSTER:partition(?config(cluster, Config), [[A, B], [C]]),
     Results = [Add(#{timeout => 50}), Add(#{timeout => 50, if_absent => true})],
     ok = ?CLUSTER:heal(?config(cluster, Config)),
     ?assertEqual([{error, {unconfirmed, timeout}}], lists:usort(Results)),
     ?assertEqual({error, exists}, Add(#{timeout => infinity, if_absent => true})).
+
+%% The suspended map keeps the job out of the table of the node that cancels.
+a_cancel_removes_a_job_that_its_node_has_not_received(Config) ->
+    [A, _, C] = Nodes = ?config(nodes, Config),
+    {ok, #{pid := Map}} = run(Config, C, fun() -> barrel_p2p_map_sup:find(barrel_p2p_reminder:map()) end),
+    ok = run(Config, C, fun() -> sys:suspend(Map) end),
+    ok = run(Config, A, fun() -> add(unseen, #{}) end),
+    ok = run(Config, C, fun() ->
+        not_found = barrel_p2p_reminder:get(jobs, unseen),
+        Test = self(),
+        Caller = spawn_link(fun() ->
+            receive cancel -> Test ! {cancelled, barrel_p2p_queue:cancel(jobs, unseen)} end
+        end),
+        1 = erlang:trace_pattern({barrel_p2p_reminder_peers, fetch, 1}, true, []),
+        1 = erlang:trace(Caller, true, [call]),
+        Caller ! cancel,
+        receive {trace, Caller, call, _Fetch} -> ok = sys:resume(Map) end,
+        receive {cancelled, Result} -> Result end
+    end),
+    Get = fun() -> barrel_p2p_reminder:get(jobs, unseen) end,
+    ?assertEqual([not_found, not_found, not_found], [run(Config, Node, Get) || Node <- Nodes]).
+
+%% The queue `letters' has subscribed workers without options, and `jobs' has no worker.
+a_netsplit_confirms_changes_only_where_no_former_job_can_begin(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    Workers = [{Node, run(Config, Node, fun subscribe_to_letters/0)} || Node <- [A, C]],
+    Set = fun(Key, Ms) -> barrel_p2p:remind_after(Key, Ms, text, #{queue => letters}) end,
+    [ok, ok] = run(Config, A, fun() -> [Set(Key, ?HOUR_MS) || Key <- [cancelled, replaced]] end),
+    ok = run(Config, A, fun() -> add(unserved, #{}) end),
+    ok = run(Config, A, fun() -> barrel_p2p:remind_after(plain, ?HOUR_MS, text) end),
+    [await_equal(Config, Node, fun count_agreed_voters/0, 3) || Node <- Nodes],
+    ok = ?CLUSTER:partition(?config(cluster, Config), [[A, B], [C]]),
+    [await_equal(Config, Node, fun barrel_p2p_voters:unreachable/0, [C]) || Node <- [A, B]],
+    await_equal(Config, C, fun barrel_p2p:members/0, [C]),
+    run(Config, C, fun() ->
+        ?assertEqual({error, too_few_nodes}, add(refused, #{timeout => 10})),
+        ?assertEqual({error, {unconfirmed, no_quorum}}, barrel_p2p_queue:cancel(letters, absent)),
+        ?assertEqual(ok, barrel_p2p:remind(minority, 0, text, #{queue => letters, copies => 1}))
+    end),
+    run(Config, B, fun() ->
+        Unconfirmed = {error, {unconfirmed, {no_answer, [C]}}},
+        ?assertEqual(ok, barrel_p2p_queue:cancel(letters, cancelled)),
+        ?assertEqual(Unconfirmed, barrel_p2p_queue:cancel(letters, absent)),
+        ?assertEqual(Unconfirmed, barrel_p2p_queue:cancel(jobs, unserved)),
+        ?assertEqual(Unconfirmed, barrel_p2p:cancel_reminder(plain)),
+        ?assertEqual(ok, Set(replaced, 0))
+    end),
+    Read = fun(Node) -> fun() -> list_letters(proplists:get_value(Node, Workers)) end end,
+    await_equal(Config, A, Read(A), [replaced]),
+    Findings = fun() -> barrel_p2p_doctor_workers:findings(barrel_p2p_doctor_workers:local_facts()) end,
+    await_equal(Config, C, fun() -> [Id || #{id := Id} <- Findings()] end, [queue_no_quorum]),
+    ?assertEqual([], run(Config, C, Read(C))),
+    true = run(Config, A, fun() -> exit(proplists:get_value(A, Workers), shutdown) end),
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    await_equal(Config, C, Read(C), [minority, replaced]),
+    await_equal(Config, C, Findings, []),
+    ok = ?CLUSTER:await_members(?config(cluster, Config), 60000).
+
+subscribe_to_letters() ->
+    Worker = spawn(timer, sleep, [infinity]),
+    ok = barrel_p2p:subscribe_reminders(Worker, #{queue => letters}),
+    Worker.
+
+list_letters(Worker) ->
+    lists:usort([Key || {Key, _Fence} <- barrel_p2p_reminder_mailboxes:reminders_in(Worker)]).
+
+count_agreed_voters() ->
+    case barrel_p2p_voters:describe() of
+        #{rules := agreed, voters := Voters} -> length(Voters);
+        #{rules := unfounded} -> unfounded
+    end.
+
+%% No voters are agreed until the worker starts.
+the_default_copies_follow_the_voters(Config) ->
+    [A, B, C] = ?config(nodes, Config),
+    Cluster = ?config(cluster, Config),
+    Add = fun(Node, Key) -> run(Config, Node, fun() -> add(Key, #{}) end) end,
+    ok = ?CLUSTER:stop_node(Cluster, C),
+    ?assertEqual(ok, Add(A, unfounded)),
+    _Worker = run(Config, A, fun subscribe_to_letters/0),
+    await_equal(Config, A, fun count_agreed_voters/0, 2),
+    {ok, _} = run(Config, B, fun barrel_p2p:drain/0),
+    ?assertEqual(ok, Add(B, drained)),
+    ok = ?CLUSTER:kill_node(Cluster, B),
+    await_equal(Config, A, fun() -> barrel_p2p_reminder:get(jobs, drained) =/= not_found end, true),
+    ?assertEqual(ok, Add(A, only_voter)),
+    ?assertEqual(ok, Add(A, only_voter)),
+    await_equal(Config, A, fun barrel_p2p:members/0, [A]),
+    ?assertEqual({error, too_few_nodes}, run(Config, A, fun() -> add(two, #{copies => 2, timeout => 10}) end)).
 
 a_confirmed_job_outlives_its_node(Config) ->
     [A, _, C] = ?config(nodes, Config),

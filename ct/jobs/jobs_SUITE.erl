@@ -267,7 +267,7 @@ a_job_that_ends_three_vms_is_set_aside(Config) ->
 
 a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
-    start_workers(Config, [A], #{quorum => majority, concurrency => 1}),
+    start_workers(Config, [A], #{concurrency => 1}),
     Held = begin_held_job(Config, A),
     Keys = [{waiting, N} || N <- lists:seq(1, 50)],
     add(Config, A, Keys, 0),
@@ -280,9 +280,11 @@ a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
     ?assertEqual({error, {unconfirmed, no_quorum}}, Cancelled),
     Facts = run(Config, A, fun barrel_p2p_doctor_workers:facts/0),
     ?assertMatch([#{id := queue_no_quorum}], barrel_p2p_doctor_workers:findings(Facts)),
-    ok = run(Config, B, fun() -> barrel_p2p_queue:cancel(jobs, Held) end),
+    %% no node that answers knows the quorum of the queue
+    Cancel = fun() -> barrel_p2p_queue:cancel(jobs, Held) end,
+    ?assertEqual({error, {unconfirmed, {no_answer, [A]}}}, run(Config, B, Cancel)),
     await_stored([{nodes, [B, C]} | Config], 50),
-    _ = [start_worker(Config, Node, #{quorum => majority}) || Node <- [B, C]],
+    _ = [start_worker(Config, Node, #{}) || Node <- [B, C]],
     await_stored([{nodes, [B, C]} | Config], 0),
     ok = ?CLUSTER:heal(?config(cluster, Config)),
     await_ring(Config, Nodes),
@@ -464,7 +466,7 @@ start_workers(Config, Nodes, Concurrency) ->
 
 %% The worker is temporary, so that a restart cannot hide its crash.
 start_worker(Config, Node, Concurrency) when is_integer(Concurrency) ->
-    start_worker(Config, Node, #{concurrency => Concurrency});
+    start_worker(Config, Node, #{concurrency => Concurrency, quorum => none});
 start_worker(Config, Node, Given) ->
     Options = Given#{queue => jobs, run => {?MODULE, job}, timeout => 240000},
     Child = (barrel_p2p_queue:child_spec(Options))#{restart => temporary},
@@ -472,7 +474,7 @@ start_worker(Config, Node, Given) ->
 
 add(Config, Node, Keys, Work) ->
     Payload = {?config(journal, Config), Work},
-    Adds = [fun() -> barrel_p2p_queue:add(jobs, Key, Payload) end || Key <- Keys],
+    Adds = [fun() -> barrel_p2p_queue:add(jobs, Key, Payload, #{copies => 1}) end || Key <- Keys],
     [ok] = lists:usort(run(Config, Node, fun() -> cluster:parallel(Adds) end)).
 
 kill_and_restart(Config, Node) ->

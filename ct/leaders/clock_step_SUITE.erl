@@ -141,14 +141,14 @@ call(Fleet, Node, Fun) ->
 %%%===================================================================
 
 start_worker() ->
-    {ok, Pid} = barrel_p2p_queue:start_link(#{queue => mail, run => {?MODULE, run_job}}),
+    {ok, Pid} = barrel_p2p_queue:start_link(#{queue => mail, run => {?MODULE, run_job}, quorum => none}),
     unlink(Pid).
 
 run_job(_Key, _Payload, _Info) ->
     ok.
 
 add_jobs(Tag, Options) ->
-    [ok = barrel_p2p_queue:add(mail, {Tag, N}, receipt, Options) || N <- lists:seq(1, 100)].
+    [ok = barrel_p2p_queue:add(mail, {Tag, N}, receipt, Options#{copies => 1}) || N <- lists:seq(1, 100)].
 
 %% Whether replicas have differed for long enough depends on the speed of the machine.
 findings() ->

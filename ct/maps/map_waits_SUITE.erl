@@ -100,7 +100,7 @@ a_removal_before_the_first_sync_removes_the_value_of_the_cluster(Config) ->
 a_reminder_that_is_set_during_the_first_sync_replaces_that_of_the_cluster(Config) ->
     A = start(Config, a, []),
     B = start(Config, b, []),
-    Remind = fun(Payload) -> barrel_p2p:remind_after(key, 3600000, Payload) end,
+    Remind = fun(Payload) -> barrel_p2p:remind_after(key, 3600000, Payload, #{copies => 1}) end,
     ok = cluster:run(A, fun() ->
         {ok, _} = barrel_p2p_nif:hlc_update(barrel_p2p_nif:hlc_now() + (50000 bsl 16), 60000),
         Remind(old)

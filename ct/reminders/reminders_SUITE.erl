@@ -163,7 +163,8 @@ a_paused_owner_fires_no_cancelled_reminder(Config) ->
     remind(Config, A, Keys, 0, #{}),
     await_equal(Config, Paused, fun() -> [At || {_, {1, At, _}} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end, [0 || _ <- Keys]),
     ok = ?CLUSTER:suspend_node(?config(cluster, Config), Paused),
-    cancel(Config, A, Keys),
+    %% a paused node looks like one behind a netsplit, which would fire
+    cancel(Config, A, Keys, {error, {unconfirmed, {no_answer, [Paused]}}}),
     ok = ?CLUSTER:resume_node(?config(cluster, Config), Paused),
     ok = run(Config, Paused, fun() -> sys:resume(barrel_p2p_reminder_server) end),
     _ = [start_receiver(Config, Node, #{}, reading) || Node <- Nodes -- [Paused]],
@@ -297,11 +298,15 @@ finish_drain(Config, Node) ->
     ok = run(Config, Node, fun barrel_p2p:undrain/0).
 
 remind(Config, Node, Keys, At, Options) ->
-    run(Config, Node, fun() -> lists:foreach(fun(Key) -> ok = barrel_p2p:remind(Key, At, x, Options) end, Keys) end).
+    Remind = fun(Key) -> ok = barrel_p2p:remind(Key, At, x, Options#{copies => 1}) end,
+    run(Config, Node, fun() -> lists:foreach(Remind, Keys) end).
 
 cancel(Config, Node, Keys) ->
+    cancel(Config, Node, Keys, ok).
+
+cancel(Config, Node, Keys, Expected) ->
     Cancel = fun() -> cluster:parallel([fun() -> barrel_p2p:cancel_reminder(Key) end || Key <- Keys]) end,
-    ?assertEqual([ok], lists:usort(run(Config, Node, Cancel))).
+    ?assertEqual([Expected], lists:usort(run(Config, Node, Cancel))).
 
 set_for_cancel(Config, Owner) ->
     Keys = keys_of(Config, Owner, 20),

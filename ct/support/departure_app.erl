@@ -100,7 +100,8 @@ run_job(Key, {hold_in, OsPid}, _Info) ->
         _OtherVm -> ok
     end,
     {_Count, _CartNode} = barrel_p2p_entity:call(carts, last, {add, Key}, ?WAIT_MS),
-    ok = barrel_p2p_queue:add(jobs, {sequel, Key}, none),
+    %% in a stop of all nodes, the others may have gone
+    ok = barrel_p2p_queue:add(jobs, {sequel, Key}, none, #{copies => 1}),
     write_journal(ended, Key);
 run_job(Key, _Payload, _Info) ->
     ok = write_journal(began, Key),

@@ -59,7 +59,7 @@ a_node_hands_over_before_its_expiry_and_syncs_after_its_renewal(Config) ->
     await_state(Fleet, [B], shut_out),
     await(Fleet, [A], fun barrel_p2p_voters:unreachable/0, [B]),
     ?assertEqual(2, call(Fleet, A, fun add/0)),
-    ok = call(Fleet, A, fun() -> barrel_p2p:cancel_reminder(key) end),
+    {error, {unconfirmed, {no_answer, [B]}}} = call(Fleet, A, fun() -> barrel_p2p:cancel_reminder(key) end),
     await(Fleet, [B], fun barrel_p2p:members/0, [B]),
     ok = ?CLUSTER:stop_node(token_fleet:cluster(Fleet), Retired),
     AtFirstWork = fun() ->
@@ -218,7 +218,7 @@ a_cancellation_that_waited_for_the_clock_precedes_the_reminder(Config) ->
         Map = barrel_p2p_reminder_store:map(),
         Remind = fun(Key, Ms) -> barrel_p2p:remind_after(Key, Ms, job, #{queue => jobs}) end,
         Worker = call(Fleet, B, fun() -> spawn(timer, sleep, [infinity]) end),
-        ok = call(Fleet, B, fun() -> barrel_p2p:subscribe_reminders(Worker, #{queue => jobs}) end),
+        ok = call(Fleet, B, fun() -> barrel_p2p:subscribe_reminders(Worker, #{queue => jobs, quorum => none}) end),
         [ok, ok] = call(Fleet, A, fun() -> [Remind(cancelled, 600000), Remind(kept, 700000)] end),
         await(Fleet, [B], fun() -> length(barrel_p2p_reminder:list(3)) end, 2),
         token_fleet:set_clock(Fleet, A, "+15m"),

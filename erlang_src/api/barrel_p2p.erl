@@ -857,26 +857,32 @@ take_over() -> barrel_p2p_child_kept_state:take_over().
 %%%===================================================================
 
 %% @doc Sets a reminder for a time in milliseconds since 1970, and replaces any other with this key. Returns when it is
-%% on the disk of this node. It fires on the node that owns `Key' at that time, see {@link subscribe_reminders/1}.
-%% See {@link barrel_p2p_reminder:remind/3} for the errors.
+%% on the disks of two nodes, or of the only voter. It fires on the node that owns `Key' at that time, see
+%% {@link subscribe_reminders/1}. See {@link barrel_p2p_reminder:remind/3} for the waits and errors.
 %%
 %% For work that must be done, prefer {@link barrel_p2p_queue}. Without a queue, the work is lost if
 %% the subscriber crashes before it is done.
--spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) ->
+    ok | {error, barrel_p2p_reminder:copies_error() | barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload).
 
 %% @doc Like {@link remind/3}, for `DelayMs' milliseconds after the current time of this node.
--spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) ->
+    ok | {error, barrel_p2p_reminder:copies_error() | barrel_p2p_reminder:error()}.
 remind_after(Key, DelayMs, Payload) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload).
 
 %% @doc Like {@link remind/3}, in a queue, recurring or only if absent. See {@link barrel_p2p_reminder:remind/4}.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), or_list(barrel_p2p_reminder:options())) ->
-    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok
+    | {error, exists | barrel_p2p_reminder:copies_error()}
+    | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload, Options) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload, Options).
 
 %% @doc Like {@link remind/4}, for `DelayMs' milliseconds after the current time of this node.
 -spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), or_list(barrel_p2p_reminder:options())) ->
-    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok
+    | {error, exists | barrel_p2p_reminder:copies_error()}
+    | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 remind_after(Key, DelayMs, Payload, Options) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload, Options).
 
 %% @doc Reports that a run of a queue is done, so that it is not repeated. `Fence' is that of its message.
@@ -884,7 +890,7 @@ remind_after(Key, DelayMs, Payload, Options) -> barrel_p2p_reminder:remind_after
 ack_reminder(Key, Fence) -> barrel_p2p_reminder:ack(Key, Fence).
 
 %% @doc Cancels the reminder without a queue that has this key, see {@link barrel_p2p_reminder:cancel/1}.
--spec cancel_reminder(Key :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
+-spec cancel_reminder(Key :: term()) -> ok | {error, barrel_p2p_reminder:unconfirmed() | barrel_p2p_reminder:error()}.
 cancel_reminder(Key) -> barrel_p2p_reminder:cancel(Key).
 
 %% @doc Subscribes the calling process, see {@link subscribe_reminders/1}.

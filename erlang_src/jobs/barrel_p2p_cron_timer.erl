@@ -37,9 +37,8 @@ list() ->
     [{Queue, Entry} || {{Queue, _Key}, {Timer, Entry}} <- Noted, is_process_alive(Timer)].
 
 -spec init({barrel_p2p_queue:options(), barrel_p2p_cron_entry:entry()}) -> {ok, #state{}}.
-init({#{queue := Queue} = Options, Entry}) ->
+init({#{queue := Queue, quorum := Quorum}, Entry}) ->
     Now = barrel_p2p_clock:now(millisecond),
-    Quorum = maps:get(quorum, Options, none),
     {ok, sleep(0, #state{queue = Queue, quorum = Quorum, entry = Entry, since = Now, phase = {waiting, Now}})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.

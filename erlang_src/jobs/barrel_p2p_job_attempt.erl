@@ -21,7 +21,7 @@
 -type job() :: barrel_p2p_job_pools:job().
 -type id() :: barrel_p2p_reminder_store:id().
 -type confirmation() :: barrel_p2p_job_confirmation:confirmation().
-%% `not_begun': the confirmation had expired. The job is due again, and has used no attempt.
+%% `not_begun': the confirmation had expired, or the job was removed. It has used no attempt.
 -type result() :: barrel_p2p_job_result:result() | not_begun.
 %% `skipped': a run of a recurring job has failed its last attempt. `obsolete': the job was cancelled
 %% or replaced while it ran.
@@ -83,7 +83,7 @@ kill(Pid, Monitor, Cause) ->
 -spec run(Guard :: pid(), #call{}) -> ok.
 run(Guard, #call{id = {Queue, Key, Fence}} = Call) ->
     ok = barrel_p2p_cron_owner:note_run(Queue, Key, Fence),
-    Result = call_if_confirmed(Call),
+    Result = call_if_current(Call),
     Guard ! {?MODULE, self(), Result},
     case Result of
         ok -> ok;
@@ -91,9 +91,11 @@ run(Guard, #call{id = {Queue, Key, Fence}} = Call) ->
         _ -> exit(shutdown)
     end.
 
-%% Since the pool has checked the confirmation, the job may have waited for the worker or for the disk.
-call_if_confirmed(#call{function = Function, arguments = Arguments, confirmation = Confirmation}) ->
-    case barrel_p2p_job_confirmation:holds(Confirmation, barrel_p2p_pause:read_clocks()) of
+%% Since the pool has checked the job, it may have waited for the worker or for the disk. A
+%% cancellation may have returned meanwhile.
+call_if_current(#call{id = Id, function = Function, arguments = Arguments, confirmation = Confirmation}) ->
+    IsStored = barrel_p2p_reminder_store:read(Id) =/= error,
+    case IsStored andalso barrel_p2p_job_confirmation:holds(Confirmation, barrel_p2p_pause:read_clocks()) of
         true -> barrel_p2p_job_result:call(Function, Arguments);
         false -> not_begun
     end.

@@ -240,15 +240,11 @@ start_timer(Ms, #batch{queue = Queue, short = Short}) ->
 
 set_quorum(Same, #batch{has_quorum = Same} = Batch) ->
     Batch;
-set_quorum(true, #batch{queue = Queue} = Batch) ->
-    ok = barrel_p2p_log:report(notice, "a worker has its quorum again", #{queue => Queue}),
+set_quorum(true, #batch{queue = Queue, quorum = Quorum} = Batch) ->
+    ok = barrel_p2p_job_confirmation:report(restored, Queue, Quorum),
     Batch#batch{has_quorum = true};
 set_quorum(false, #batch{queue = Queue, quorum = Quorum} = Batch) ->
-    ok = barrel_p2p_log:report(warning, "a worker reaches no quorum, and begins no job", #{
-        queue => Queue,
-        quorum => Quorum,
-        remedy => <<"restore the network or start more nodes; forget the members that are gone for good">>
-    }),
+    ok = barrel_p2p_job_confirmation:report(missing, Queue, Quorum),
     Batch#batch{has_quorum = false}.
 
 %% @doc Handles the end of a job. A snooze clears its deaths, which other results end with the attempt.

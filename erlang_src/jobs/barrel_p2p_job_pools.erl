@@ -15,7 +15,7 @@
 -export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% barrel_p2p_reminder_pools
 -export([find_worker/2, timeout_ms/2, is_running/2, list_announced/1, runs_elsewhere/1, counts/1]).
--export([refresh_starts/1, withhold/4, report/3, add_starts/2, forget_deaths/1]).
+-export([quorums/1, refresh_starts/1, withhold/4, report/3, add_starts/2, forget_deaths/1]).
 
 -export_type([pools/0, job/0]).
 
@@ -118,7 +118,7 @@ send({start, Confirmation}, #{id := {Queue, _, _}} = Job, Payload, _Now, Pools) 
     {[outcome()], pools()}.
 handle_event({open_pool, Worker, #{queue := Queue} = Options, Jobs}, _Now, Pools) ->
     _ = erlang:monitor(process, Worker, [{tag, {pool_down, Queue}}]),
-    Batch = barrel_p2p_job_batch:new(Queue, maps:get(quorum, Options, none)),
+    Batch = barrel_p2p_job_batch:new(Queue, map_get(quorum, Options)),
     Pool = lists:foldl(fun add_job/2, #pool{worker = Worker, options = Options, batch = Batch}, Jobs),
     {[{Id, {adopted, Job}} || #{id := Id} = Job <- Jobs], store(Pool, Pools#pools{read_at = undefined})};
 handle_event({close_pool, Worker, Queue}, Now, #pools{by_queue = ByQueue} = Pools) ->
@@ -318,6 +318,11 @@ list_announced(#pools{by_queue = ByQueue}) ->
 -spec runs_elsewhere(id()) -> boolean().
 runs_elsewhere(Id) ->
     barrel_p2p_job_deaths:runs_elsewhere(Id, []).
+
+%% @doc Returns the option `quorum' of each pool.
+-spec quorums(pools()) -> #{queue() => barrel_p2p_leader:quorum()}.
+quorums(#pools{by_queue = ByQueue}) ->
+    maps:map(fun(_Queue, #pool{options = #{quorum := Quorum}}) -> Quorum end, ByQueue).
 
 %% @doc Counts the running jobs of each pool, and the results since it was opened.
 -spec counts(pools()) -> #{queue() => counts()}.

@@ -89,10 +89,10 @@
 %% <li>`run': the function that gets the key, the payload and an {@link info()}.</li>
 %% <li>`cron': the jobs that are added on a schedule while this worker runs.</li>
 %% <li>`concurrency': the most jobs that run on this node at once. The default is 10.</li>
-%% <li>`quorum': `majority', or the number of nodes that must confirm the start of a job. The default is
+%% <li>`quorum': the nodes that must confirm the start of a job: `majority' (the default), a number, or
 %% `none', with which both sides of a netsplit run it. Use one value for all workers of a queue. Nodes
-%% without a worker count too, `drain' checks only `majority', and a node without a name ignores it.
-%% A node whose clock is far ahead can still run a job twice.</li>
+%% without a worker count too, and `drain' checks only `majority'. The mode `development' and a node
+%% without a name ignore it. A node whose clock is far ahead can still run a job twice.</li>
 %% <li>`timeout': a job is killed after this time. The default is 60000.</li>
 %% <li>`max_attempts': a job that has failed this often is set aside. The default is 20.</li>
 %% <li>`backoff': the delay after the first failure, and the limit up to which it doubles. The
@@ -146,9 +146,10 @@
 %% <li>`if_absent': an existing job stays, and the result is `{error, exists}'. Of several concurrent
 %% calls only one adds the job. The call continues without a node that is silent for 3 s, so both sides
 %% of a netsplit can add it. The key is free again when its job has ended.</li>
-%% <li>`copies': the number of nodes, this one included, that must have the job on disk. The call waits
-%% for them for `timeout', by default 5000 ms. With `if_absent' it also waits for those of an existing job.
-%% A test or shell without a node name does not wait.</li>
+%% <li>`copies': the number of nodes, this one included, that must have the job on disk. The default is
+%% 2, or 1 on the only voter. With `if_absent' the call also waits for the copies of an existing job.
+%% The mode `development', and a test or shell without a node name, do not wait.</li>
+%% <li>`timeout': how long the call waits for them. The default is 5000 ms.</li>
 %% <li>`every', `next', `missed': the job recurs, beginning at `at' or at once. After its last attempt, or
 %% the result `cancel', it continues with its next time. Later times wait while it is retrying, so give
 %% its worker a low `max_attempts'.</li>
@@ -237,8 +238,11 @@ child_spec(Options) ->
 start_link(Given) ->
     Options = barrel_p2p_options:to_map(Given),
     case check_options(Options) of
-        ok -> barrel_p2p_queue_worker:start_link(maps:merge(?DEFAULTS, barrel_p2p_mode:relax(Options)));
-        {error, _} = Error -> Error
+        ok ->
+            Complete = maps:merge(?DEFAULTS, Options#{quorum => barrel_p2p_mode:quorum(Options)}),
+            barrel_p2p_queue_worker:start_link(Complete);
+        {error, _} = Error ->
+            Error
     end.
 
 check_options(Options) ->
@@ -254,8 +258,7 @@ is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
 is_option({run, {Module, Function}}) -> is_atom(Module) andalso is_atom(Function);
 is_option({cron, Entries}) when length(Entries) >= 0 -> true;
 is_option({concurrency, Max}) when is_integer(Max) -> Max >= 1 andalso Max =< 10000;
-is_option({quorum, Size}) when is_integer(Size) -> Size >= 1 andalso Size < 1 bsl 32;
-is_option({quorum, Quorum}) -> Quorum =:= none orelse Quorum =:= majority;
+is_option({quorum, Quorum}) -> barrel_p2p_job_quorum:is_option(Quorum);
 is_option({timeout, Ms}) when ?IS_MS(Ms) -> true;
 is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);
 is_option({backoff, {Min, Max}}) when ?IS_MS(Min), ?IS_MS(Max) -> Min =< Max;
@@ -272,16 +275,19 @@ check_function(Module, Function) ->
 %%%===================================================================
 
 %% @doc Adds a job that is due now, and replaces any other with this key in the queue. Returns when
-%% the job is on the disk of this node, which needs no worker.
+%% the job is on the disks of two nodes, or of the only voter. This node needs no worker.
 %%
 %% A job that has begun runs to its end, and its replacement waits for that. So a job may add its own key.
+%% The job may still run after the errors `unconfirmed', `disk', `not_listening' and `not_started', and
+%% after no other. {@link barrel_p2p_reminder:remind/3} says how long the call waits.
 -spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term()) ->
-    ok | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok
+    | {error, barrel_p2p_reminder:copies_error()}
+    | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 add(Queue, Key, Payload) ->
     add(Queue, Key, Payload, #{}).
 
-%% @doc Like {@link add/3}, for a job that is due later, recurs or needs copies. The job may still run
-%% after the errors `unconfirmed', `disk', `not_listening' and `not_started', and after no other.
+%% @doc Like {@link add/3}, for a job that is due later, recurs or is unique.
 -spec add(barrel_p2p_reminder:queue(), Key :: term(), Payload :: term(), barrel_p2p:or_list(job_options())) ->
     ok
     | {error, exists | barrel_p2p_reminder:copies_error()}
@@ -326,19 +332,17 @@ warn_of_seconds(At, Queue) when At >= 1000000000, At < 10000000000 ->
 warn_of_seconds(_At, _Queue) ->
     ok.
 
-%% @doc Removes a job, if it exists. A job that has begun runs to its end, and is not repeated.
-%% Waits like {@link barrel_p2p_reminder:cancel/1}.
+%% @doc Removes a job, if it exists. After `ok' it does not begin, whichever node has added it. A job that
+%% has begun runs to its end, and is not repeated.
 %%
-%% If the worker of this node has a `quorum', the call waits up to 5 s for it. After `unconfirmed' the
-%% job is removed here, but the other side of a netsplit may still run it. On a node without a worker,
-%% the call does not notice a netsplit.
+%% After `unconfirmed' the job is removed on the nodes that have answered, but another one may still run
+%% it. Waits like {@link barrel_p2p_reminder:cancel/1}.
 -spec cancel(barrel_p2p_reminder:queue(), Key :: term()) ->
-    ok | {error, {unconfirmed, no_quorum} | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+    ok
+    | {error, barrel_p2p_reminder:unconfirmed()}
+    | {error, barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 cancel(Queue, Key) ->
-    case barrel_p2p_reminder:cancel(Queue, Key) of
-        ok -> barrel_p2p_job_quorum:confirm_for_queue(Queue);
-        {error, _} = Error -> Error
-    end.
+    barrel_p2p_reminder:cancel(Queue, Key).
 
 %%%===================================================================
 %%% Tests and incidents

@@ -109,7 +109,7 @@ attach(#state{options = Options, server = {detached, Unreported}, running = Runn
     case barrel_p2p_reminder_server:open_pool(Options, Open) of
         {ok, Server} ->
             _ = erlang:monitor(process, Server),
-            ok = barrel_p2p_job_quorum:note_worker(Options),
+            ok = barrel_p2p_job_quorum:require_voters(map_get(quorum, Options)),
             {ok, lists:foldl(fun report/2, State#state{server = {attached, Server}}, Unreported)};
         {error, not_started} ->
             attach_later(State);

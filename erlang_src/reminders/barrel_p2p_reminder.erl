@@ -42,7 +42,7 @@
 %% Internal
 -export([map/0, unread/0, list/3, queues/1, failed/1, owner/1, read/1]).
 
--export_type([event/0, error/0, copies_error/0, option_error/0]).
+-export_type([event/0, error/0, copies_error/0, unconfirmed/0, option_error/0]).
 -export_type([queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
 
 -type fence() :: barrel_p2p:fence().
@@ -55,9 +55,13 @@
 %% `bin/my_app eval') and `token' nothing has changed, because the change would reach no working node.
 %% Nor after `node_dir': the node is in production, and its directory would not outlast a deploy.
 
--type copies_error() :: too_few_nodes | {unconfirmed, timeout | not_listening | not_started}.
-%% After `too_few_nodes' nothing has changed. After `unconfirmed' the reminder is set on this node and
-%% may fire, but too few other nodes have confirmed it.
+-type copies_error() :: too_few_nodes | unconfirmed().
+%% After `too_few_nodes' nothing has changed.
+
+-type unconfirmed() ::
+    {unconfirmed, timeout | no_quorum | {no_answer, [node(), ...]} | not_listening | not_started}.
+%% The change is made on this node, but too few others have confirmed it. A new reminder may fire or be
+%% lost, and a cancelled or replaced one may still fire. You can repeat the call.
 
 -type queue() :: atom() | binary().
 %% The name of a queue. A binary has at most 255 bytes.
@@ -75,9 +79,10 @@
 %% <ul>
 %% <li>`if_absent': an existing reminder stays, and the result is `{error, exists}'. Of
 %% concurrent calls one succeeds, while the nodes reach each other.</li>
-%% <li>`copies': the call waits until this many nodes have the reminder on disk, this one included. It
-%% waits for `timeout' milliseconds. The defaults are 1 and 5000. A test or shell without a node name
-%% does not wait.</li>
+%% <li>`copies': the call waits until this many nodes have the reminder on disk, this one included. The
+%% default is 2, or 1 on the only voter. With `copies => 1' it waits for no other node, not even to replace
+%% a reminder. Nor does it in the mode `development', or in a test or shell without a node name.</li>
+%% <li>`timeout': how long it waits for them. The default is 5000 ms.</li>
 %% <li>`every': the reminder recurs at this interval.</li>
 %% <li>`next': a function that gets the due time as its last argument, and returns a later time or
 %% `stop'.</li>
@@ -89,7 +94,8 @@
     queue => queue(),
     window => 1..10000,
     retry_ms => pos_integer(),
-    max_attempts => pos_integer() | infinity
+    max_attempts => pos_integer() | infinity,
+    quorum => barrel_p2p_leader:quorum()
 }.
 %% The options of a worker.
 %% <ul>
@@ -98,6 +104,8 @@
 %% 30000.</li>
 %% <li>`max_attempts': a run that has crashed its worker this often is set aside. The default is
 %% `infinity'.</li>
+%% <li>`quorum': the nodes that must confirm a delivery, as in {@link barrel_p2p_queue:options()}. The
+%% default is `majority'.</li>
 %% </ul>
 
 -type option_error() :: {invalid_option, term()} | {missing_option, queue | every}.
@@ -141,12 +149,12 @@
 -type queue_info() :: #{
     name := queue(),
     nodes := [node()],
-    jobs := #{running | done | failures | recent | recent_failures => non_neg_integer()},
+    jobs := #{running | done | failures | recent | recent_failures => non_neg_integer(), quorum => missing},
     next_at := integer() | undefined,
     stored | failed | retrying | set_aside | attempts | owned | workers | unacknowledged => non_neg_integer()
 }.
 %% The state of a queue. `nodes' are the members of its ring. `owned', `workers' and
-%% `unacknowledged' count this node. The other numbers count the cluster. `jobs' is empty unless this
+%% `unacknowledged' count this node. The other numbers count the cluster. `jobs' has counts only if this
 %% node has a worker of {@link barrel_p2p_queue}.
 
 -define(IS_TIME(Ms), is_integer(Ms), abs(Ms) < 1 bsl 63).
@@ -163,13 +171,17 @@
 %%%===================================================================
 
 %% @doc Sets a reminder for a time in milliseconds since 1970, and replaces any other with this key. Returns when it is
-%% on the disk of this node.
+%% on the disks of two nodes, or of the only voter.
+%%
+%% The call waits 5 s for the second node. If it replaces a reminder, it also waits until the reachable
+%% members have the new one. On a node that is starting, it first waits until that has found its cluster.
+%% {@link remind/4} with a `timeout' limits that wait too.
 %%
 %% Errors: `too_large' if key and payload exceed 60 KiB encoded, `full' with a million reminders or 256 MiB of them.
 %%
 %% Prefer {@link remind/4} with a queue. Without a queue, the work is lost if the subscriber crashes
 %% before it is done.
--spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, error()}.
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, copies_error() | error()}.
 remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
     put({[], Key}, FireAtMs, Payload, #{}).
 
@@ -185,7 +197,8 @@ remind(Key, FireAtMs, Payload, Given) when ?IS_TIME(FireAtMs) ->
     end.
 
 %% @doc Like {@link remind/3}, for `DelayMs' after the current time of this node.
--spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) -> ok | {error, error()}.
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) ->
+    ok | {error, copies_error() | error()}.
 remind_after(Key, DelayMs, Payload) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, barrel_p2p_clock:now(millisecond) + DelayMs, Payload).
 
@@ -198,21 +211,24 @@ remind_after(Key, DelayMs, Payload, Options) when is_integer(DelayMs), DelayMs >
 %% @doc Returns the reminder without a queue that has this key. Waits for the first sync like {@link cancel/1}.
 -spec get(Key :: term()) -> {ok, reminder()} | not_found | {error, error()}.
 get(Key) ->
-    lookup({[], Key}).
+    outside_task(fun() -> lookup({[], Key}) end).
 
 %% @doc Like {@link get/1}, in a queue.
 -spec get(queue(), Key :: term()) -> {ok, reminder()} | not_found | {error, option_error() | error()}.
 get(Queue, Key) ->
-    with_queue(Queue, fun() -> lookup({Queue, Key}) end).
+    read_queue(Queue, fun() -> lookup({Queue, Key}) end).
 
-%% @doc Cancels the reminder without a queue that has this key, here and on its owner if that answers within 3 s.
+%% @doc Cancels the reminder without a queue that has this key. After `ok' no node delivers it any more.
+%%
+%% The call asks all members, and repeats that for 5 s while one of them is silent. The result is
+%% `unconfirmed' if a member that has not answered could still deliver the reminder.
 %% During the first sync of this node the call waits at most 15 s, and then returns `{error, busy}'.
--spec cancel(Key :: term()) -> ok | {error, error()}.
+-spec cancel(Key :: term()) -> ok | {error, unconfirmed() | error()}.
 cancel(Key) ->
     in_cluster(fun() -> remove({[], Key}) end).
 
 %% @doc Like {@link cancel/1}, in a queue.
--spec cancel(queue(), Key :: term()) -> ok | {error, option_error() | error()}.
+-spec cancel(queue(), Key :: term()) -> ok | {error, unconfirmed() | option_error() | error()}.
 cancel(Queue, Key) ->
     change_queue(Queue, fun() -> remove({Queue, Key}) end).
 
@@ -226,14 +242,16 @@ subscribe(Pid) when is_pid(Pid) ->
 -spec subscribe(pid(), barrel_p2p:or_list(worker_options())) -> ok | {error, not_local | option_error()}.
 subscribe(Pid, Given) when is_pid(Pid) ->
     Options = barrel_p2p_options:to_map(Given),
-    case {check_options([queue | maps:keys(?WORKER_DEFAULTS)], Options), Options} of
+    case {check_options([queue, quorum | maps:keys(?WORKER_DEFAULTS)], Options), Options} of
         {{error, _} = Error, _} ->
             Error;
         {ok, #{queue := _}} when node(Pid) =/= node() ->
             {error, not_local};
         {ok, #{queue := Queue}} ->
-            Complete = maps:merge(?WORKER_DEFAULTS, maps:remove(queue, Options)),
-            barrel_p2p_reminder_server:subscribe(Pid, Queue, Complete);
+            Quorum = barrel_p2p_mode:quorum(Options),
+            Complete = maps:merge(?WORKER_DEFAULTS, maps:remove(queue, Options#{quorum => Quorum})),
+            ok = barrel_p2p_reminder_server:subscribe(Pid, Queue, Complete),
+            barrel_p2p_job_quorum:require_voters(Quorum);
         {ok, _} ->
             subscribe(Pid)
     end.
@@ -256,21 +274,23 @@ ack(Key, Fence) when is_integer(Fence) ->
     end.
 
 %% @doc Returns the earliest `Max' reminders of the cluster, with and without a queue. Scans all of them.
--spec list(Max :: non_neg_integer()) -> [reminder()].
+-spec list(Max :: non_neg_integer()) -> [reminder()] | {error, not_distributed}.
 list(Max) ->
-    list(all, any, Max).
+    outside_task(fun() -> list(all, any, Max) end).
 
 %% @doc Returns the earliest `Max' reminders of a queue that have reached `max_attempts'. Scans the queue.
--spec list_set_aside(queue(), Max :: non_neg_integer()) -> [reminder()] | {error, option_error()}.
+-spec list_set_aside(queue(), Max :: non_neg_integer()) ->
+    [reminder()] | {error, not_distributed | option_error()}.
 list_set_aside(Queue, Max) when is_integer(Max), Max >= 0 ->
-    with_queue(Queue, fun() ->
+    read_queue(Queue, fun() ->
         %% the index has the last attempt before the map has it
         [Reminder || #{set_aside := true} = Reminder <- list({queue, Queue}, set_aside, Max)]
     end).
 
 %% @doc Forgets the attempts and deaths of a run, so that it is due again if it was delayed or set aside. It keeps
-%% its fence and its recurrence. Waits for the first sync like {@link cancel/1}.
--spec retry(queue(), Key :: term()) -> ok | not_found | {error, option_error() | error()}.
+%% its fence and its recurrence. Waits for the first sync like {@link cancel/1}, and up to 5 s until the
+%% reachable members have the change.
+-spec retry(queue(), Key :: term()) -> ok | not_found | {error, unconfirmed() | option_error() | error()}.
 retry(Queue, Key) ->
     change_queue(Queue, fun() -> remove_attempts({Queue, Key}) end).
 
@@ -358,6 +378,7 @@ is_option({timeout, infinity}) -> true;
 is_option({every, Ms}) when ?IS_TIME(Ms) -> Ms > 0;
 is_option({next, {Module, Function, Arguments}}) when is_atom(Module), is_atom(Function), length(Arguments) >= 0 -> true;
 is_option({missed, Missed}) -> Missed =:= once orelse Missed =:= skip;
+is_option({quorum, Quorum}) -> barrel_p2p_job_quorum:is_option(Quorum);
 is_option({window, Window}) when is_integer(Window) -> Window >= 1 andalso Window =< 10000;
 is_option({retry_ms, Ms}) when is_integer(Ms) -> Ms >= 1 andalso Ms < 1 bsl 32;
 is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);
@@ -382,11 +403,22 @@ to_repeat(Options) ->
 change_queue(Queue, Change) ->
     with_queue(Queue, fun() -> in_cluster(Change) end).
 
+read_queue(Queue, Read) ->
+    with_queue(Queue, fun() -> outside_task(Read) end).
+
 in_cluster(Change) ->
-    case {barrel_p2p_mode:is_task(), barrel_p2p_lasting_dir:check()} of
-        {true, _} -> {error, not_distributed};
-        {false, ok} -> Change();
-        {false, Error} -> Error
+    outside_task(fun() ->
+        case barrel_p2p_lasting_dir:check() of
+            ok -> Change();
+            {error, _} = Error -> Error
+        end
+    end).
+
+%% A task has no copy of the reminders, and its writes would reach no node.
+outside_task(Fun) ->
+    case barrel_p2p_mode:is_task() of
+        true -> {error, not_distributed};
+        false -> Fun()
     end.
 
 %% A node that members only refuse may be admitted at any moment, so it accepts reminders.
@@ -398,45 +430,68 @@ put(Name, At, Payload, Options) ->
     end.
 
 store_copies(Name, Write, Options) ->
-    Copies = count_copies(Options),
-    Deadline = barrel_p2p_time:deadline(maps:get(timeout, Options, ?COPIES_MS)),
-    case barrel_p2p_reminder_peers:await_members(Copies, Deadline) of
-        ok ->
+    Wanted = barrel_p2p_reminder_copies:read(Options),
+    case await_nodes(Name, Wanted, Options) of
+        {ok, Copies, Left} ->
             %% the waits for a sync or a claim have their own limits
-            Left = barrel_p2p_time:time_left(Deadline),
             WriteCopies = fun(Older) -> Write(Older, {Copies, Left}) end,
             Stored = store(Name, WriteCopies, maps:get(if_absent, Options, false)),
-            confirm(Name, Stored, {Copies, Left});
+            confirm(Name, Stored, Wanted, {Copies, Left});
         {error, _} = Error ->
             Error
     end.
 
-%% Unit tests and development shells run the code of a cluster on a node without a name.
-count_copies(Options) ->
-    IsRelease = barrel_p2p_vm:is_release(),
-    case {barrel_p2p_mode:situation(), barrel_p2p_endpoint:name(undefined)} of
-        {Alone, _} when Alone =:= development; Alone =:= shell -> 1;
-        {named, undefined} when not IsRelease -> 1;
-        _ -> maps:get(copies, Options, 1)
+%% Returns the number of copies, and the time that is left for them. Only a `timeout' of the caller
+%% includes the start of this node.
+await_nodes(Name, Wanted, Options) ->
+    Limit = barrel_p2p_time:deadline(maps:get(timeout, Options, infinity)),
+    case await_start(Name, Wanted, Limit) of
+        ok when is_map_key(timeout, Options) -> await_nodes(Wanted, Limit);
+        ok -> await_nodes(Wanted, barrel_p2p_time:deadline(?COPIES_MS));
+        {error, _} = Error -> Error
     end.
 
+await_nodes(Wanted, Deadline) ->
+    case barrel_p2p_reminder_copies:await_nodes(Wanted, Deadline) of
+        {ok, Copies} -> {ok, Copies, barrel_p2p_time:time_left(Deadline)};
+        {error, _} = Error -> Error
+    end.
+
+%% Applications add jobs while they boot, when the node does not know yet whether it is the only voter.
+%% `find' opens the map, so that the node reports its wait.
+await_start(Name, Wanted, Deadline) ->
+    case Wanted =:= default andalso barrel_p2p_reminder_copies:is_joining() andalso find(Name) of
+        false -> ok;
+        {ok, _Fences, _IsPending} -> barrel_p2p_reminder_copies:await_start(Deadline);
+        {error, _} = Error -> Error
+    end.
+
+confirm(_Name, {written, Wait}, Wanted, _Copies) ->
+    barrel_p2p_reminder_copies:await(Wait, Wanted);
+confirm(_Name, {replaced, Wait}, Wanted, {Copies, Timeout}) ->
+    Deadline = barrel_p2p_time:deadline(Timeout),
+    case barrel_p2p_reminder_copies:await(Wait, Wanted) of
+        ok when Copies > 1 -> barrel_p2p_reminder_changes:confirm(Deadline);
+        Result -> Result
+    end;
 %% An existing reminder needs its copies too, because the call may repeat one that was unconfirmed.
-confirm(_Name, {written, Wait}, _Copies) ->
-    await_copies(Wait, ok);
-confirm({Queue, Key}, {exists, Fence}, {Copies, Timeout}) ->
-    await_copies(barrel_p2p_reminder_store:new_wait({Queue, Key, Fence}, Copies, Timeout), {error, exists});
-confirm(_Name, {error, _} = Error, _Copies) ->
+confirm({Queue, Key}, {exists, Fence}, Wanted, {Copies, Timeout}) ->
+    Wait = barrel_p2p_reminder_store:new_wait({Queue, Key, Fence}, Copies, Timeout),
+    case barrel_p2p_reminder_copies:await(Wait, Wanted) of
+        ok -> {error, exists};
+        {error, _} = Error -> Error
+    end;
+confirm(_Name, {error, _} = Error, _Wanted, _Copies) ->
     Error.
-
-await_copies(Wait, Result) ->
-    case api_result(barrel_p2p_map_copies:await(Wait)) of
-        ok -> Result;
-        {error, Reason} -> {error, {unconfirmed, Reason}}
-    end.
 
 store(Name, Write, IfAbsent) ->
     case find_replaced(Name, IfAbsent) of
-        {ok, Older, _IsPending} when not IfAbsent ->
+        {ok, Older, true} when not IfAbsent ->
+            case Write(Older) of
+                {written, Wait} -> {replaced, Wait};
+                {error, _} = Error -> Error
+            end;
+        {ok, Older, false} when not IfAbsent ->
             Write(Older);
         {ok, Fences, true} ->
             {exists, lists:last(Fences)};
@@ -500,7 +555,7 @@ find_after_start(Name) ->
 %% The new fence must also exceed those that the first sync has yet to bring.
 add_unfetched({Queue, Key} = Name, {ok, Local, IsPending}) ->
     case barrel_p2p_reminder_peers:find_unfetched(Queue, barrel_p2p_canonical:normalize(Key)) of
-        {ok, Remote} -> {ok, lists:usort(Local ++ Remote), IsPending};
+        {ok, Remote} -> {ok, lists:usort(Local ++ Remote), IsPending orelse Remote =/= []};
         no_answer -> find_synced(Name)
     end;
 add_unfetched(_Name, {error, _} = Error) ->
@@ -522,9 +577,9 @@ replace({Queue, Key} = Name, Older, {At, Payload, Repeat}, {Copies, Timeout}) ->
 %% After a disk error the map has the write. If a removal fails, the owner removes that entry.
 remove_replaced({error, Refusal}, _Name, _Older) when is_atom(Refusal) ->
     ok;
-remove_replaced(_Written, Name, Older) ->
-    _ = remove_all(map_keys(Name, Older)),
-    ok.
+remove_replaced(_Written, {Queue, Key}, Older) ->
+    Remove = fun(MapKey) -> barrel_p2p_map:remove(map(), MapKey) end,
+    lists:foreach(Remove, barrel_p2p_reminder_store:map_keys(Queue, Key, Older)).
 
 lookup(Name) ->
     lookup(Name, find_synced(Name), []).
@@ -543,10 +598,7 @@ lookup(_Name, _Absent, _Tried) ->
 remove({Queue, Key} = Name) ->
     case find_synced(Name) of
         {ok, Local, _IsPending} ->
-            Removed = remove_all(map_keys(Name, Local)),
-            {Nodes, Remote} = lists:unzip(barrel_p2p_reminder_peers:find_fences(Queue, barrel_p2p_canonical:normalize(Key))),
-            ok = barrel_p2p_reminder_peers:remove([Node || {Node, [_ | _]} <- lists:zip(Nodes, Remote)], map_keys(Name, lists:append(Remote))),
-            api_result(hd([Error || {error, _} = Error <- Removed] ++ [ok]));
+            api_result(barrel_p2p_reminder_changes:cancel(Queue, barrel_p2p_canonical:normalize(Key), Local));
         {error, too_large} ->
             ok;
         {error, _} = Error ->
@@ -556,7 +608,10 @@ remove({Queue, Key} = Name) ->
 remove_attempts({Queue, Key} = Name) ->
     case find_synced(Name) of
         {ok, Fences, true} ->
-            api_result(barrel_p2p_reminder_store:remove_attempts({Queue, Key, lists:last(Fences)}));
+            case api_result(barrel_p2p_reminder_store:remove_attempts({Queue, Key, lists:last(Fences)})) of
+                ok -> barrel_p2p_reminder_changes:confirm(barrel_p2p_time:deadline(?COPIES_MS));
+                {error, _} = Error -> Error
+            end;
         {error, Reason} = Error when Reason =/= too_large ->
             Error;
         _ ->
@@ -581,13 +636,6 @@ find_synced(Name) ->
         {_, Found} ->
             Found
     end.
-
-%% The lowest fence goes first, so that a replaced reminder never becomes the current one again.
-map_keys({Queue, Key}, Fences) ->
-    [MapKey || Fence <- lists:usort(Fences), MapKey <- barrel_p2p_reminder_store:map_keys({Queue, Key, Fence})].
-
-remove_all(MapKeys) ->
-    [barrel_p2p_map:remove(map(), MapKey) || MapKey <- MapKeys].
 
 %% @private Returns a stored reminder, if it exists.
 -spec read(barrel_p2p_reminder_store:id()) -> [reminder()].

@@ -6,7 +6,7 @@
 
 %% API
 -export([await_first_sync/1, find_fences/2, find_unfetched/2, remove/2, catch_up/0]).
--export([fetch/1, await_members/2, reply_ms/0]).
+-export([ask_fences/3, fetch/1, send_writes/2, reply_ms/0]).
 
 -type fence() :: barrel_p2p_fences:fence().
 
@@ -59,9 +59,18 @@ find_unfetched(Queue, Key) ->
     end.
 
 request_fences(Nodes, Queue, Key) ->
+    {Found, _Silent} = ask_fences(Nodes, Queue, Key),
+    Found.
+
+%% @doc Returns the fences that these nodes have for a key, and the nodes that do not answer. A node that
+%% starts or stops may be in neither list: it has no map open, and fires nothing.
+-spec ask_fences([node()], barrel_p2p_reminder_store:queue(), Key :: term()) ->
+    {[{node(), [fence()]}], Silent :: [node()]}.
+ask_fences(Nodes, Queue, Key) ->
     Replies =
         barrel_p2p_remote:multicall(Nodes, barrel_p2p_reminder_server, find_fences, [Queue, Key], ?REPLY_MS),
-    lists:filtermap(fun read_fences/1, lists:zip(Nodes, Replies)).
+    ByNode = lists:zip(Nodes, Replies),
+    {lists:filtermap(fun read_fences/1, ByNode), [Node || {Node, {Class, _}} <- ByNode, Class =/= ok]}.
 
 read_fences({Node, {ok, {ok, Fences}}}) when length(Fences) >= 0 ->
     {true, {Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)}};
@@ -71,12 +80,16 @@ read_fences(_NoAnswer) ->
 has_parked_entries() ->
     maps:get(parked, maps:get(barrel_p2p_reminder_store:map(), barrel_p2p_map_stats:all(), #{}), 0) > 0.
 
-%% @doc Removes entries on other nodes. The keys contain fences, so a request that arrives late removes no newer reminder.
--spec remove([node()], [barrel_p2p_map:key()]) -> ok.
+%% @doc Removes entries on other nodes, and returns those on which that has failed. The keys contain
+%% fences, so a request that arrives late removes no newer reminder.
+-spec remove([node()], [barrel_p2p_map:key()]) -> Failed :: [node()].
 remove(Nodes, MapKeys) ->
     Map = barrel_p2p_reminder_store:map(),
-    Remove = fun(Key) -> barrel_p2p_remote:multicall(Nodes, barrel_p2p_map, remove, [Map, Key], ?REPLY_MS) end,
-    lists:foreach(Remove, MapKeys).
+    Remove = fun(Key, Answering) ->
+        Replies = barrel_p2p_remote:multicall(Answering, barrel_p2p_map, remove, [Map, Key], ?REPLY_MS),
+        [Node || {Node, {ok, ok}} <- lists:zip(Answering, Replies)]
+    end,
+    Nodes -- lists:foldl(Remove, Nodes, MapKeys).
 
 %% @doc Returns when this node has the reminders that `Nodes' have, or after 3 s.
 -spec fetch(Nodes :: [node()]) -> ok | incomplete.
@@ -92,18 +105,21 @@ count_fetched(Maps, Nodes, Deadline) ->
     Results = barrel_p2p_map_mark:fetch(Maps, Nodes, ?REPLY_MS, Deadline),
     length([Result || {ok, _} = Result <- Results]).
 
-%% @doc Waits until `Count' members are reachable, this node included.
--spec await_members(Count :: pos_integer(), barrel_p2p_time:deadline()) -> ok | {error, too_few_nodes}.
-await_members(1, _Deadline) ->
-    ok;
-await_members(Count, Deadline) ->
-    Check = fun() ->
-        case 1 + length(barrel_p2p_directory:members()) >= Count of
-            true -> {done, ok};
-            false -> {again, {error, too_few_nodes}}
-        end
-    end,
-    barrel_p2p_backoff:poll(Check, Deadline).
+%% @doc Waits up to 3 s until these nodes have the writes of this one, and returns those that have not.
+%% A node that is still fetching the map does not count, because it fires nothing yet.
+-spec send_writes([node()], barrel_p2p_time:deadline()) -> Behind :: [node()].
+send_writes([], _Deadline) ->
+    [];
+send_writes(Nodes, Deadline) ->
+    Mark = barrel_p2p_map_mark:select(barrel_p2p_reminder_store:map(), barrel_p2p_map_mark:new()),
+    Ms = min(?REPLY_MS, barrel_p2p_time:time_left(Deadline)),
+    Replies = barrel_p2p_remote:multicall(Nodes, barrel_p2p_map_mark, await, [node(), Mark, Ms], Ms),
+    Behind = [Node || {Node, Reply} <- lists:zip(Nodes, Replies), not has_writes(Reply)],
+    Behind -- (barrel_p2p_voter_roster:participants() -- barrel_p2p_voter_roster:working()).
+
+%% One write with a wrong time must not fail all changes until that time.
+has_writes(Reply) ->
+    Reply =:= {ok, ok} orelse Reply =:= {ok, {error, clock_ahead}}.
 
 %% @doc Returns when this node has the writes of other members, or none of them has answered for 15 s.
 -spec catch_up() -> ok.

@@ -28,6 +28,7 @@
 -callback list_announced(State :: term()) -> [id()].
 -callback runs_elsewhere(id()) -> boolean().
 -callback counts(State :: term()) -> #{queue() => counts()}.
+-callback quorums(State :: term()) -> #{queue() => barrel_p2p_leader:quorum()}.
 %% Follows the entries of the map that record starts.
 -callback refresh_starts(all | {key, barrel_p2p_map:key()}) -> changed | unchanged.
 %% Sets a run aside or delays it, after `choose' has returned the receiver `{withhold, Reason}'.

@@ -11,7 +11,7 @@
 %% barrel_p2p_reminder_delivery
 -export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% API
--export([has_runs/2, count_workers/1]).
+-export([has_runs/2, count_workers/1, quorums/1, list_without_quorum/1]).
 %% Internal, exported for tests
 -export([subscribe/5, handle_crash/4, handle_stop/3, next/4, deliver/5, end_run/3, expire/4]).
 
@@ -28,6 +28,7 @@
 -record(queues, {
     by_name = #{} :: #{queue() => barrel_p2p_reminder_workers:workers()},
     windows = barrel_p2p_reminder_windows:new() :: barrel_p2p_reminder_windows:windows(),
+    confirmations = barrel_p2p_reminder_confirmations:new() :: barrel_p2p_reminder_confirmations:confirmations(),
     %% the reserved workers at the last prune/3
     reserved = [] :: [{queue(), pid()}]
 }).
@@ -48,8 +49,14 @@ new() ->
     {barrel_p2p_reminder_delivery:source(), choice(), queues()} | {none, queues()}.
 choose(Name, Due, Now, #queues{by_name = ByName} = Queues) when is_map_key(Name, ByName) ->
     case next(Name, Due, Now, Queues) of
-        {Source, Receiver, Rest} -> {Source, {Receiver, Source}, Rest};
-        {none, Rest} -> {none, Rest}
+        {Source, Receiver, Rest} ->
+            Quorum = to_quorum(map_get(Name, ByName)),
+            case barrel_p2p_reminder_confirmations:check(Name, Quorum, Queues#queues.confirmations) of
+                deliver -> {Source, {Receiver, Source}, Rest};
+                {wait, Confirmations} -> {none, Queues#queues{confirmations = Confirmations}}
+            end;
+        {none, Rest} ->
+            {none, Rest}
     end;
 choose(_Name, _Due, _Now, Queues) ->
     {none, Queues}.
@@ -97,9 +104,12 @@ handle_event({info, {timeout, Timer, {retry, Id}}}, Now, Queues) ->
         error ->
             {[], Queues}
     end;
+handle_event({info, Message}, _Now, #queues{confirmations = Confirmations} = Queues) ->
+    {[], Queues#queues{confirmations = barrel_p2p_reminder_confirmations:handle_info(Message, Confirmations)}};
 handle_event({step, IsLeft}, Now, Queues) ->
     {Ids, Rest} = prune(IsLeft, Now, Queues),
-    {return_runs(Ids), Rest};
+    Kept = barrel_p2p_reminder_confirmations:keep(quorums(Rest), Rest#queues.confirmations),
+    {return_runs(Ids), Rest#queues{confirmations = Kept}};
 handle_event(_Event, _Now, Queues) ->
     {[], Queues}.
 
@@ -262,6 +272,24 @@ has_runs(Pid, #queues{windows = Windows}) ->
 -spec count_workers(queues()) -> #{queue() => non_neg_integer()}.
 count_workers(#queues{by_name = ByName}) ->
     maps:map(fun(_Name, Workers) -> length(barrel_p2p_reminder_workers:pids(Workers)) end, ByName).
+
+%% @doc Returns the quorum of each queue that has a worker.
+-spec quorums(queues()) -> #{queue() => barrel_p2p_leader:quorum()}.
+quorums(#queues{by_name = ByName}) ->
+    Served = maps:filter(fun(_Name, Workers) -> barrel_p2p_reminder_workers:pids(Workers) =/= [] end, ByName),
+    maps:map(fun(_Name, Workers) -> to_quorum(Workers) end, Served).
+
+%% If the workers of a node differ, `majority' counts before a number, and `none' last.
+to_quorum(Workers) ->
+    case [Quorum || Quorum <- barrel_p2p_reminder_workers:quorums(Workers), Quorum =/= none] of
+        [] -> none;
+        Quorums -> lists:max(Quorums)
+    end.
+
+%% @doc Returns the queues that deliver nothing for lack of their quorum.
+-spec list_without_quorum(queues()) -> [queue()].
+list_without_quorum(#queues{confirmations = Confirmations}) ->
+    barrel_p2p_reminder_confirmations:list_missing(Confirmations).
 
 find(Name, #queues{by_name = ByName}) ->
     maps:get(Name, ByName, barrel_p2p_reminder_workers:new(Name)).

@@ -33,6 +33,7 @@
     %% the longest time that a job may take
     job_ms := non_neg_integer(),
     pools := #{queue() => barrel_p2p_reminder_pools:counts()},
+    quorums := #{queue() => barrel_p2p_leader:quorum()},
     queues := #{queue() => {Workers :: non_neg_integer(), Unacknowledged :: non_neg_integer()}}
 }.
 
@@ -160,7 +161,7 @@ end_reservation(Node, Queue) ->
 counts() ->
     case barrel_p2p_ets:lookup(?COUNTS, counts) of
         [{counts, Counts}] -> Counts;
-        [] -> #{subscribers => 0, unread => 0, job_ms => 0, pools => #{}, queues => #{}}
+        [] -> #{subscribers => 0, unread => 0, job_ms => 0, pools => #{}, quorums => #{}, queues => #{}}
     end.
 
 call(Request) ->
@@ -536,7 +537,9 @@ publish(#state{firing = Firing} = State) ->
     Runs = barrel_p2p_reminder_delivery:count_runs(delivery(State)),
     Module = barrel_p2p_reminder_pools:module(),
     Pools = Module:counts(receivers(Module, State)),
-    Workers = barrel_p2p_reminder_queues:count_workers(receivers(barrel_p2p_reminder_queues, State)),
+    Queues = receivers(barrel_p2p_reminder_queues, State),
+    Workers = barrel_p2p_reminder_queues:count_workers(Queues),
+    Waiting = maps:from_keys(barrel_p2p_reminder_queues:list_without_quorum(Queues), #{quorum => missing}),
     Mailboxes = receivers(barrel_p2p_reminder_mailboxes, State),
     Timeouts = [Module:timeout_ms(Queue, receivers(Module, State)) || Queue <- maps:keys(Pools)],
     Counts = #{
@@ -544,7 +547,8 @@ publish(#state{firing = Firing} = State) ->
         unread => lists:sum(maps:values(Runs)) + barrel_p2p_reminder_firing:count_writes(Firing),
         job_ms => lists:max([0 | Timeouts]),
         queues => count_queues(Workers, maps:keys(Pools), maps:remove([], Runs)),
-        pools => Pools
+        quorums => maps:merge(Module:quorums(receivers(Module, State)), barrel_p2p_reminder_queues:quorums(Queues)),
+        pools => maps:merge(Waiting, Pools)
     },
     true = ets:insert(?COUNTS, {counts, Counts}),
     State.

@@ -12,7 +12,7 @@
 
 %% API
 -export([map/0, is_queue/1, ring/1, partitions/0, partition/1, place/2, new_fence/2]).
--export([to_id/1, read/1, read_with_starts/1, is_orphan/1, map_keys/1, extra_keys/1]).
+-export([to_id/1, read/1, read_with_starts/1, is_orphan/1, map_keys/1, map_keys/3, extra_keys/1]).
 -export([put/4, put/5, new_wait/3, put_progress/3, put_attempts/4, remove_attempts/1]).
 -export([read_forgotten/1, put_forgotten/2]).
 
@@ -188,6 +188,12 @@ is_stored(MapKey) ->
 -spec map_keys(id()) -> [barrel_p2p_map:key(), ...].
 map_keys(Id) ->
     [entry_key(Id) | extra_keys(Id)].
+
+%% @doc Like {@link map_keys/1} for several reminders of a key. The lowest fence goes first, so that a
+%% replaced reminder never becomes the current one again.
+-spec map_keys(queue(), Key :: term(), [fence()]) -> [barrel_p2p_map:key()].
+map_keys(Queue, Key, Fences) ->
+    [MapKey || Fence <- lists:usort(Fences), MapKey <- map_keys({Queue, Key, Fence})].
 
 %% @doc Writes a reminder.
 -spec put(id(), At :: integer(), Payload :: term(), repeat()) -> ok | {error, term()}.

@@ -24,7 +24,7 @@
 %% API
 -export([new/1, put/4, remove/2, handle_stop/3, handle_crash/3, handle_expiry/3]).
 -export([next/3, start_retry/3, end_run/2, drop/2]).
--export([pids/1, reserved/1, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
+-export([pids/1, quorums/1, reserved/1, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
 
 -export_type([workers/0, options/0, context/0]).
 
@@ -34,7 +34,8 @@
 -type options() :: #{
     window := pos_integer(),
     retry_ms := pos_integer(),
-    max_attempts := pos_integer() | infinity
+    max_attempts := pos_integer() | infinity,
+    quorum := barrel_p2p_leader:quorum()
 }.
 %% `due' are the lanes that have a due run, and `reserved' the workers that other queues wait for.
 -type context() :: #{due := [lane()], reserved := [pid()], windows := windows()}.
@@ -206,6 +207,11 @@ drop(Matches, #workers{suspects = Suspects, again = Again} = Queue) ->
 -spec pids(workers()) -> [pid()].
 pids(#workers{workers = Workers}) ->
     maps:keys(Workers).
+
+%% @doc Returns their options `quorum'.
+-spec quorums(workers()) -> [barrel_p2p_leader:quorum()].
+quorums(#workers{workers = Workers}) ->
+    [Quorum || #{quorum := Quorum} <- maps:values(Workers)].
 
 %% @doc Returns the reserved worker, if there is one.
 -spec reserved(workers()) -> [pid()].

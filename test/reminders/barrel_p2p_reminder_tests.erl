@@ -226,6 +226,8 @@ unread_reminders_fire_again_and_a_crashing_one_ends() ->
     Test = self(),
     Loop = fun Loop() -> receive {barrel_p2p_reminder, Key, Payload, _} -> Test ! {read, Key}, Payload =:= good orelse exit(Payload), Loop() end end,
     _ = [ok = barrel_p2p:remind(N, N, Payload) || {N, Payload} <- [{1, good}, {2, good}, {3, bad}]],
+    %% the partitions begin one after the other, so until then the order is open
+    await(fun() -> map_get(owned, barrel_p2p_reminder:stats()) =:= 3 end),
     First = spawn(fun() -> receive never -> ok end end),
     ok = barrel_p2p:subscribe_reminders(First),
     await(fun() -> barrel_p2p_reminder:unread() =:= 3 end),

@@ -15,7 +15,8 @@
 -module(barrel_p2p_job_quorum).
 
 %% API
--export([is_reachable/1, confirm/1, note_worker/1, confirm_for_queue/1, list_local/0]).
+-export([is_option/1, is_needed/1, require_voters/1, is_reachable/1, confirm/1]).
+-export([confirm_for_queue/1, list_local/0]).
 %% Internal, called by other nodes
 -export([vote/2]).
 
@@ -30,6 +31,22 @@
 }).
 
 -define(CONFIRM_MS, 5000).
+
+%% @doc Whether a term is a value of a worker's option `quorum'.
+-spec is_option(term()) -> boolean().
+is_option(Size) when is_integer(Size) -> Size >= 1 andalso Size < 1 bsl 32;
+is_option(Quorum) -> Quorum =:= none orelse Quorum =:= majority.
+
+%% @doc Whether a worker must ask before it begins. Unit tests share the options of a cluster, and run
+%% on a node without a name.
+-spec is_needed(quorum()) -> boolean().
+is_needed(Option) ->
+    Option =/= none andalso barrel_p2p_endpoint:name(undefined) =/= undefined.
+
+%% @doc Has the cluster agree on its voters, if a new worker needs them. Asynchronous.
+-spec require_voters(quorum()) -> ok.
+require_voters(majority) -> barrel_p2p_voters:require();
+require_voters(_Quorum) -> ok.
 
 %% @doc Whether enough voters are reachable members. A netsplit shows here only after some seconds.
 -spec is_reachable(quorum()) -> boolean().
@@ -82,20 +99,11 @@ ask_voters(#tally{quorum = Quorum} = Tally, Deadline) ->
     ok = flush(Alias),
     Result.
 
-%% @doc Records the quorum of the calling worker, until it exits.
--spec note_worker(barrel_p2p_queue:options()) -> ok.
-note_worker(#{queue := Queue} = Options) ->
-    Quorum = maps:get(quorum, Options, none),
-    ok = maybe_require_voters(Quorum),
-    barrel_p2p_rows:put(?MODULE, Queue, {self(), Quorum}).
-
-maybe_require_voters(majority) -> barrel_p2p_voters:require();
-maybe_require_voters(_Quorum) -> ok.
-
 %% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
 -spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
 confirm_for_queue(Queue) ->
-    case confirm(read_quorum(barrel_p2p_rows:get(?MODULE, Queue))) of
+    #{quorums := Quorums} = barrel_p2p_reminder_server:counts(),
+    case confirm(maps:get(Queue, Quorums, none)) of
         {ok, _Reachable} -> ok;
         {error, Reason} -> {error, {unconfirmed, Reason}}
     end.
@@ -103,21 +111,13 @@ confirm_for_queue(Queue) ->
 %% @doc Returns the quorums of the local workers.
 -spec list_local() -> [quorum()].
 list_local() ->
-    [read_quorum(Noted) || {_Queue, Noted} <- barrel_p2p_rows:list(?MODULE)].
+    #{quorums := Quorums} = barrel_p2p_reminder_server:counts(),
+    maps:values(Quorums).
 
-read_quorum(undefined) ->
-    none;
-read_quorum({Worker, Quorum}) ->
-    case is_process_alive(Worker) of
-        true -> Quorum;
-        false -> none
-    end.
-
-%% Unit tests share the options of a cluster, and run on a node without a name.
 read_needed(Option) ->
-    case Option =:= none orelse barrel_p2p_endpoint:name(undefined) =:= undefined of
-        true -> none;
-        false -> barrel_p2p_quorum:new(Option)
+    case is_needed(Option) of
+        true -> barrel_p2p_quorum:new(Option);
+        false -> none
     end.
 
 collect(_Alias, 0, _Deadline, #tally{after_failure = Next}) ->

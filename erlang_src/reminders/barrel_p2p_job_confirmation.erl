@@ -9,8 +9,8 @@
 %%% <li>`suspect_timeout_ms'. Other nodes ignore the starts of this node once the voters list it as
 %%% unreachable, which takes a suspicion that lasts so long. An earlier suspicion is refuted, because a
 %%% voter forwards it over the link that has carried the confirmation.</li>
-%%% <li>The time for which a cancellation waits for the owner of its job. After it, the cancellation
-%%% succeeds with a quorum alone, and only a new confirmation brings it here.</li>
+%%% <li>The time for which a cancellation waits for a member. If that has become unreachable, the
+%%% cancellation succeeds with a quorum alone, and only a new confirmation brings it here.</li>
 %%% </ul>
 %%%
 %%% The age counts from the request, because a reply can be delayed for any time after a voter has sent it.
@@ -21,7 +21,7 @@
 -module(barrel_p2p_job_confirmation).
 
 %% API
--export([request/1, new/2, holds/2]).
+-export([request/1, new/2, holds/2, report/3]).
 
 -export_type([confirmation/0]).
 
@@ -61,3 +61,14 @@ holds(not_needed, _Now) ->
     true;
 holds(#confirmation{requested = Requested, hold_ms = HoldMs}, Now) ->
     barrel_p2p_pause:detect(Requested, Now, HoldMs) =:= running.
+
+%% @doc Logs that the workers of a queue have lost their quorum, or have it again.
+-spec report(missing | restored, barrel_p2p_reminder_store:queue(), barrel_p2p_leader:quorum()) -> ok.
+report(missing, Queue, Quorum) ->
+    barrel_p2p_log:report(warning, "a worker reaches no quorum, and begins no job", #{
+        queue => Queue,
+        quorum => Quorum,
+        remedy => <<"restore the network or start more nodes; forget the members that are gone for good">>
+    });
+report(restored, Queue, _Quorum) ->
+    barrel_p2p_log:report(notice, "a worker has its quorum again", #{queue => Queue}).
