@@ -19,6 +19,7 @@
     drained_nodes_can_be_switched_off/1,
     stopping_nodes_wait_for_a_successor_that_still_starts/1,
     a_node_that_cannot_retire_says_so/1,
+    only_the_last_node_logs_the_jobs_that_depend_on_its_disk/1,
     a_stop_of_all_nodes_loses_nothing/1
 ]).
 %% On the nodes
@@ -37,6 +38,7 @@ all() ->
         drained_nodes_can_be_switched_off,
         stopping_nodes_wait_for_a_successor_that_still_starts,
         a_node_that_cannot_retire_says_so,
+        only_the_last_node_logs_the_jobs_that_depend_on_its_disk,
         a_stop_of_all_nodes_loses_nothing
     ].
 
@@ -146,6 +148,20 @@ a_node_that_cannot_retire_says_so(Config) ->
     ok = cluster:call(A, application, stop, [shop]),
     ok = cluster:call(A, application, stop, [barrel_p2p]),
     _ = cluster:await_log(A, cluster:has_text(["goes while it is a voter"]), ?WAIT_MS).
+
+only_the_last_node_logs_the_jobs_that_depend_on_its_disk(Config) ->
+    [A, B, C] = start_all(Config, [a, b, c], [jobs]),
+    Add = fun(Key) -> barrel_p2p_queue:add(jobs, Key, none, #{delay => 3600000}) end,
+    [ok] = cluster:run(A, fun() -> lists:usort(lists:map(Add, lists:seq(1, 20))) end),
+    Stop = fun(Node) ->
+        ok = cluster:call(Node, application, stop, [shop]),
+        ok = cluster:call(Node, application, stop, [barrel_p2p]),
+        lists:filter(cluster:has_text(["no node that stays has these"]), cluster:logs(Node))
+    end,
+    ?assertEqual([], Stop(C) ++ Stop(B)),
+    ok = cluster:run(A, fun() -> Add(21) end),
+    [Entry] = Stop(A),
+    ?assert((cluster:has_text(["these jobs", "queue", "21"]))(Entry), Entry).
 
 %% The jobs end after their nodes have got the signal, or are killed with them.
 a_stop_of_all_nodes_loses_nothing(Config) ->

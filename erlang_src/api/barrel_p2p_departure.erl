@@ -237,10 +237,13 @@ finish_work() ->
 hand_over(Members, Deadline, Extensions) ->
     Request = erpc:send_request(node(), fun() -> await_all(Members, Deadline) end),
     try erpc:receive_response(Request, to_timeout(barrel_p2p_time:time_left(add_ms(Deadline, ?OVERDUE_MS)))) of
-        Open ->
+        {Open, LastCopies} ->
             case Open =/= #{} andalso may_extend(Extensions) of
-                true -> hand_over(Members, barrel_p2p_time:deadline(?EXTRA_MS), Extensions + 1);
-                false -> log_unfinished(Open)
+                true ->
+                    hand_over(Members, barrel_p2p_time:deadline(?EXTRA_MS), Extensions + 1);
+                false ->
+                    ok = log_last_reminders(LastCopies),
+                    log_unfinished(Open)
             end
     catch
         _:_CrashOrTimeout -> ok
@@ -269,7 +272,7 @@ await_all(Members, Deadline) ->
             0 -> make_last_copy(finished, Deadline, MayGiveUp);
             _ -> make_last_copy(unfinished, Deadline, MayGiveUp)
         end,
-    maps:merge(Work, maps:with([maps], Copies)).
+    {maps:merge(Work, maps:with([maps], Copies)), maps:get(last_copies, Copies, [])}.
 
 %% Other replicas may refuse entries of these maps for longer than a stop can wait.
 list_future_maps() ->
@@ -278,6 +281,12 @@ list_future_maps() ->
      || {Name, #{clock_lead_ms := LeadMs, far_ahead := Writers}} <- maps:to_list(barrel_p2p_map_stats:all()),
         LeadMs > ?EXTRA_MS orelse Writers =/= []
     ].
+
+log_last_reminders(LastCopies) ->
+    case lists:member(barrel_p2p_reminder:map(), LastCopies) andalso not barrel_p2p_mode:is_development() of
+        true -> barrel_p2p_reminder_last_copy:report();
+        false -> ok
+    end.
 
 log_unfinished(Open) when Open =:= #{} ->
     ok;
