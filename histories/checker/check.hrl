@@ -91,6 +91,8 @@
     has_database :: boolean(),
     %% whether it surely has most voters without a change of their set
     has_majority :: boolean(),
+    %% whether the set may have only one voter
+    may_have_one_voter :: boolean(),
     %% whether its voters may go on without the consent of a majority, and without an operator
     may_force :: boolean()
 }).

@@ -10,7 +10,7 @@
 %% Changing them
 -export([new/2, merge/2, may_add/3, add/3, may_drop/3, drop/2]).
 %% Reading them
--export([possible/1, sure/1, may_count_since/2]).
+-export([possible/1, sure/1, least/1, may_count_since/2]).
 -export([has_majority/3, has_half/3, has_oldest/2, lacks_several/2, may_be_one_of_two/2]).
 
 -export_type([bounds/0, disk/0, certainty/0]).
@@ -88,6 +88,10 @@ possible(#bounds{possible = Possible}) ->
 -spec sure(bounds()) -> [disk()].
 sure(#bounds{sure = Sure}) ->
     maps:keys(Sure).
+
+-spec least(bounds()) -> pos_integer().
+least(#bounds{least = Least}) ->
+    Least.
 
 -spec may_count_since(disk(), bounds()) -> integer().
 may_count_since(Disk, #bounds{possible = Possible}) ->

@@ -22,13 +22,13 @@
 
 -type host() :: history_world:host().
 -type history() :: check_history:history().
--type need() :: member | disk | copies | worker | voters | servers | database.
+-type need() :: member | disk | two_disks | copies | worker | voters | servers | database.
 -type shock() :: loss | reunion | trouble | {regained, need()}.
 -type scope() :: recovered | in_failover.
 %% `in_failover' also has the times after a loss, which may have spared a key.
 -type duties() :: #{{need(), host(), scope()} => [check_phases:period()]}.
 
--define(NEEDS, [member, disk, copies, worker, voters, servers, database]).
+-define(NEEDS, [member, disk, two_disks, copies, worker, voters, servers, database]).
 %% The children have moved this long after a change of the workers.
 -define(MOVE_MS, 10000).
 -define(SMALL_CLUSTER, 8).
@@ -223,6 +223,8 @@ excuses(_Kind, _Need, _Scope) -> true.
 
 has(Need, _Side, _History) when Need =:= member; Need =:= disk ->
     true;
+has(two_disks, #side{fit = Fit}, _History) ->
+    length(Fit) >= 2;
 has(copies, #side{fit = Fit}, #history{plan = Plan}) ->
     length(Fit) >= history_plan:copies(Plan);
 has(worker, #side{workers = Workers}, _History) ->

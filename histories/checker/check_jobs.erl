@@ -64,7 +64,7 @@ to_job(
 ) ->
     {Queue, Copies} =
         case Action of
-            job -> {jobs, history_plan:copies(History#history.plan)};
+            job -> {jobs, count_copies(Request, History)};
             reminder -> {reminders, 1}
         end,
     #job{
@@ -75,6 +75,16 @@ to_job(
         runs = maps:get(Id, Runs, []),
         cancels = maps:get(Id, Cancels, [])
     }.
+
+%% By default a job has two copies, or one on the only voter.
+count_copies(#request{host = Host, began = Began, ended = Ended}, #history{plan = Plan} = History) ->
+    Sides = check_phases:sides(Host, Began, Ended, History),
+    MayBeOnlyVoter = lists:keymember(true, #side.may_have_one_voter, Sides),
+    case check_timeline:is_released(Host, Began, History) of
+        true -> history_plan:copies(Plan);
+        false when MayBeOnlyVoter -> 1;
+        false -> 2
+    end.
 
 %% A delay counts from the time of the node that adds the job.
 clock_lead_ms(#request{host = Host, began = Began}, History) ->
@@ -112,13 +122,14 @@ judge_cancel(#request{ended = Cancelled} = Cancel, #job{runs = Runs} = Job, Hist
     IsIgnored = lists:any(fun(Run) -> must_know_cancel(Run, Cancel, Job, History) end, Later),
     judge(cancelled_but_ran, not IsIgnored, Cancelled, Job).
 
-%% A worker with a quorum confirms a cancellation with the majority.
+%% The previous release confirms a cancellation only for a worker with a quorum, and only in memory.
 must_know_cancel(#run{host = Host, began = Began}, Cancel, #job{queue = Queue} = Job, History) ->
     #request{host = Canceller, ended = Cancelled} = Cancel,
     #life{version = Version} = check_timeline:life_at(Canceller, Cancelled, History#history.lives),
     IsConfirmed =
-        Queue =:= jobs andalso Version =/= client andalso
-            not had([kill, token], [Canceller], Cancelled, Cancelled + ?SPREAD_MS, History),
+        not check_timeline:is_released(Canceller, Cancel#request.began, History) orelse
+            (Queue =:= jobs andalso Version =/= client andalso
+                not had([kill, token], [Canceller], Cancelled, Cancelled + ?SPREAD_MS, History)),
     not had([clock, forced_start, rivals], (Job#job.request)#request.began, Began, History) andalso
         (IsConfirmed orelse check_spread:has_arrived(check_spread:to_write(Cancel, 1), Host, Began, History)).
 

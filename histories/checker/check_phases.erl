@@ -145,6 +145,7 @@ to_side(Group, Ms, Open, Judgement, Raft) ->
         start = Start,
         has_database = not lists:any(fun(Life) -> has([database_outage, lost_replies], Life, Open) end, Group),
         has_majority = HasMajority,
+        may_have_one_voter = map_get(may_have_one_voter, Judgement),
         may_force = MayForce
     }.
 

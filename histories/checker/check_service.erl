@@ -48,20 +48,29 @@ verdicts(#history{requests = Requests} = History) ->
 judge(#request{host = Host, began = Began, ended = Ended} = Request, Index, History) ->
     Limit = limit(Request, History) + queue_ms(Request, Index, History),
     To = min(Ended, Began + Limit),
-    Needs = needs(Request),
-    IsOwed = fun(Scope, Until) ->
-        lists:all(fun(Need) -> check_duty:is_owed(Need, Host, Scope, Began, Until, History) end, Needs)
-    end,
-    case IsOwed(recovered, To) of
+    case is_owed(Request, recovered, To, History) of
         true ->
             judge_reply(Request, name_problem(Host, Began, To, History), Limit, History);
         false ->
             Longer = max(Limit, ?SLOW_REPLY_MS),
             Until = min(Ended, Began + Longer),
-            case IsOwed(in_failover, Until) andalso is_spared(Request, Until, Index, History) of
+            IsOwed = is_owed(Request, in_failover, Until, History),
+            case IsOwed andalso is_spared(Request, Until, Index, History) of
                 true -> judge_reply(Request, fails_in_failover, Longer, History);
                 false -> []
             end
+    end.
+
+is_owed(#request{action = Action, host = Host, began = Began} = Request, Scope, Until, History) ->
+    Has = fun(Need) -> check_duty:is_owed(Need, Host, Scope, Began, Until, History) end,
+    case {Action, check_timeline:is_released(Host, Began, History)} of
+        %% a side that has a quorum without a second disk is the only voter
+        {job, false} ->
+            Has(two_disks) orelse check_duty:is_owed(voters, Host, Began, Until, History);
+        {Cancel, false} when Cancel =:= cancel_job; Cancel =:= cancel_reminder ->
+            Has(need(Request)) andalso check_cancels:must_confirm(Request, Until, History);
+        _ ->
+            Has(need(Request))
     end.
 
 judge_reply(#request{began = Began, ended = Ended} = Request, Problem, Limit, History) ->
@@ -101,13 +110,13 @@ feature(#request{action = cancel_job}) -> jobs;
 feature(#request{action = Action}) when Action =:= reminder; Action =:= cancel_reminder -> reminders;
 feature(#request{}) -> map.
 
-needs(#request{subject = {raft_entities, _}}) -> [servers];
-needs(#request{subject = {database_entities, _}}) -> [database];
-needs(#request{subject = {singleton, _}}) -> [voters];
-needs(#request{subject = {_Kind, _}}) -> [worker];
-needs(#request{action = cancel_job}) -> [voters];
-needs(#request{action = Action}) when Action =:= put; Action =:= remove; Action =:= job -> [copies];
-needs(#request{}) -> [disk].
+need(#request{subject = {raft_entities, _}}) -> servers;
+need(#request{subject = {database_entities, _}}) -> database;
+need(#request{subject = {singleton, _}}) -> voters;
+need(#request{subject = {_Kind, _}}) -> worker;
+need(#request{action = cancel_job}) -> voters;
+need(#request{action = Action}) when Action =:= put; Action =:= remove; Action =:= job -> copies;
+need(#request{}) -> disk.
 
 limit(#request{host = Host, began = Began, ended = Ended} = Request, History) ->
     To = min(Ended, Began + ?REPLY_MS),

@@ -6,7 +6,7 @@
 
 %% API
 -export([lives/2, life_at/3, faults/2, find/4, find/5, had/4, had/5, clock_error/3]).
--export([departures/1, is_departing/2]).
+-export([departures/1, is_departing/2, is_released/3]).
 
 -export_type([kind/0]).
 
@@ -106,6 +106,13 @@ had(Kinds, Hosts, From, To, History) ->
 -spec life_at(host(), Ms :: integer(), [#life{}]) -> #life{}.
 life_at(Host, Ms, Lives) ->
     lists:last([Life || #life{from = From} = Life <- Lives, Life#life.host =:= Host, From < Ms]).
+
+%% @doc Whether the VM that a host has at this time runs the previous release.
+-spec is_released(host(), Ms :: integer(), check_history:history()) -> boolean().
+is_released(_Host, _Ms, #history{plan = #{build := released}}) ->
+    true;
+is_released(Host, Ms, #history{lives = Lives}) ->
+    (life_at(Host, Ms + 1, Lives))#life.version =:= released.
 
 %% @doc Returns the periods in which a VM drains, is drained or stops.
 -spec departures(#life{}) -> [check_phases:period()].

@@ -105,11 +105,20 @@ advance(Ms, Sides, History, #voters{groups = Former} = Before) ->
 
 %% @doc Returns what holds for one of the sides of the last {@link advance/4}.
 -spec judge([#life{}], history(), voters()) ->
-    #{quorum | start := certainty(), has_majority | may_force := boolean()}.
+    #{quorum | start := certainty(), has_majority | may_have_one_voter | may_force := boolean()}.
 judge(Lives, History, #voters{groups = Groups}) ->
     #group{start = Start, may_force = MayForce} = Group = lists:keyfind(Lives, #group.lives, Groups),
     HasMajority = Group#group.view =/= none andalso judge_majority(Group, History) =:= certain,
-    #{quorum => judge_quorum(Group, History), start => Start, has_majority => HasMajority, may_force => MayForce}.
+    #{
+        quorum => judge_quorum(Group, History),
+        start => Start,
+        has_majority => HasMajority,
+        may_have_one_voter => may_have_one_voter(Group),
+        may_force => MayForce
+    }.
+
+may_have_one_voter(#group{view = none}) -> false;
+may_have_one_voter(#group{view = #view{bounds = Bounds}}) -> check_bounds:least(Bounds) =:= 1.
 
 %% @doc An answer can change so long after a side has formed, without another event.
 -spec stragglers_ms() -> pos_integer().

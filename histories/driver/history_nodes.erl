@@ -32,10 +32,12 @@ new_name(World, Host) ->
 -spec start(world(), host(), options(), history_plan:plan()) -> ok.
 start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := Pace}, Plan) ->
     #{features := Features} = Plan,
-    Library = library(Version, Plan),
+    Build = choose_build(Version, Plan),
+    Library = library(Build),
     Libraries = {"ERL_LIBS", lists:join(":", [Library | list_dependencies(Features)])},
     Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
-    Settings = [{mode, production} | port(Lacks)] ++ lists:flatmap(fun settings/1, Features),
+    OfFeatures = [Setting || Feature <- Features, Setting <- settings(Feature, Build)],
+    Settings = [{mode, production} | port(Lacks)] ++ OfFeatures,
     Flags = [
         ["-sname ", atom_to_list(Name), " -setcookie ", ?COOKIE],
         ["-args_file ", Library, "/barrel_p2p/priv/", args_file(Features)]
@@ -47,6 +49,7 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
         host => Host,
         vm => Vm,
         version => Version,
+        build => Build,
         features => Features,
         raft_servers => lists:map(fun name/1, history_plan:raft_servers(Plan)),
         copies => history_plan:copies(Plan),
@@ -56,7 +59,7 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
 
 -spec start_unnamed(world(), host(), history_plan:plan()) -> ok.
 start_unnamed(World, Host, Plan) ->
-    _Vm = history_machines:start_erl(World, Host, [{"ERL_LIBS", library(current, Plan)}], []),
+    _Vm = history_machines:start_erl(World, Host, [{"ERL_LIBS", library(choose_build(current, Plan))}], []),
     ok.
 
 -spec record_usage(world(), host()) -> ok.
@@ -69,8 +72,11 @@ record_usage(World, Host) ->
             ok
     end.
 
-library(released, _Plan) -> history_machines:code_path("released");
-library(_Version, #{build := Build}) -> history_machines:code_path(atom_to_list(Build)).
+choose_build(released, _Plan) -> released;
+choose_build(_Version, #{build := Build}) -> Build.
+
+library(Build) ->
+    history_machines:code_path(atom_to_list(Build)).
 
 list_dependencies(Features) ->
     Names = ["ra" | ["elixir" || database_entities <- Features]],
@@ -91,7 +97,7 @@ args_file(Features) ->
         false -> "barrel_p2p_drop_in.args"
     end.
 
-settings(map) -> [{replicated_maps, [{prices, #{persist => true}}]}];
-settings(names) -> [{name_conflict, oldest}];
-settings(sleep) -> [{active_size, 3}, {small_cluster_size, 0}, {dist_sleep_ms, 1000}];
-settings(_Feature) -> [].
+settings(map, _Build) -> [{replicated_maps, [{prices, #{persist => true}}]}];
+settings(names, released) -> [{name_conflict, oldest}];
+settings(sleep, _Build) -> [{active_size, 3}, {small_cluster_size, 0}, {dist_sleep_ms, 1000}];
+settings(_Feature, _Build) -> [].

@@ -63,7 +63,7 @@ needs(#{features := Features, build := Build, steps := Steps}) ->
 optional_features() ->
     [{ra, raft_entities}, {elixir, database_entities}].
 
-%% @doc The option `copies' of each write to the map, and of each job.
+%% @doc The option `copies' of each write to the map, and on the previous release of each job.
 -spec copies(plan()) -> pos_integer().
 copies(#{contacts := Contacts}) ->
     min(2, Contacts).

@@ -8,7 +8,7 @@
 -behaviour(supervisor).
 
 %% API
--export([launch/1, setting/1, has/1, is_broken/1, new_id/0, pick/1, in_parallel/2]).
+-export([launch/1, setting/1, has/1, options/2, is_broken/1, new_id/0, pick/1, in_parallel/2]).
 %% Callbacks
 -export([start/2, stop/1, init/1]).
 
@@ -29,6 +29,8 @@
     host := history_world:host(),
     vm := pos_integer(),
     version := version(),
+    %% the release of the library
+    build := current | released,
     features := [feature()],
     raft_servers := [node()],
     copies := pos_integer(),
@@ -54,6 +56,15 @@ setting(Key) ->
 -spec has(feature()) -> boolean().
 has(Feature) ->
     lists:member(Feature, setting(features)).
+
+%% @doc The shop relies on the defaults of the library. On the previous release it adds the options
+%% that those have replaced, as an application does before its upgrade.
+-spec options(map(), OnPreviousRelease :: map()) -> map().
+options(Options, OnPreviousRelease) ->
+    case setting(build) of
+        current -> Options;
+        released -> maps:merge(Options, OnPreviousRelease)
+    end.
 
 -spec is_broken(version()) -> boolean().
 is_broken(Version) ->

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A queue with a quorum and copies. The key of a job is the id of the request that has added it.
+%%% @doc A queue with the default quorum and copies. The key of a job is the id of the request that has
+%%% added it.
 -module(shop_jobs).
 
 %% API
@@ -30,15 +31,15 @@ child_spec() ->
             true -> lists:map(fun to_cron_entry/1, schedules());
             false -> []
         end,
-    barrel_p2p_queue:child_spec(#{
+    Options = #{
         queue => jobs,
         run => {?MODULE, run},
-        quorum => majority,
         max_attempts => 2,
         timeout => ?TIMEOUT_MS,
         backoff => {500, 500},
         cron => Cron
-    }).
+    },
+    barrel_p2p_queue:child_spec(shop:options(Options, #{quorum => majority})).
 
 to_cron_entry({Key, PeriodMs}) ->
     Schedule =
@@ -66,9 +67,11 @@ request() ->
 
 -spec add(work(), non_neg_integer()) -> {shop:id(), term()}.
 add(Work, DelayMs) ->
-    Options = #{delay => DelayMs, copies => shop:setting(copies)},
-    Add = fun(Id) -> barrel_p2p_queue:add(jobs, Id, Work, Options) end,
+    Add = fun(Id) -> add_job(Id, Work, #{delay => DelayMs}) end,
     shop_journal:request({job, #{work => Work, delay => DelayMs}}, Add).
+
+add_job(Key, Work, Options) ->
+    barrel_p2p_queue:add(jobs, Key, Work, shop:options(Options, #{copies => shop:setting(copies)})).
 
 %% @doc Adds jobs with a long delay if this node is ready, and returns the keys of the acknowledged ones.
 -spec add_delayed() -> [shop:id()].
@@ -102,7 +105,7 @@ keep_busy() ->
     add_until_error(Long ++ Short).
 
 add_until_error([]) ->
-    _ = barrel_p2p_queue:add(jobs, replaced, {replace, 3}, #{copies => 1}),
+    _ = add_job(replaced, {replace, 3}, #{}),
     ok;
 add_until_error([{WorkMs, DelayMs} | Later]) ->
     case add({sleep, WorkMs}, DelayMs) of
@@ -145,7 +148,7 @@ work({sleep, Ms}, _Attempt) ->
 work({replace, 0}, _Attempt) ->
     ok;
 work({replace, Times}, _Attempt) ->
-    _ = barrel_p2p_queue:add(jobs, replaced, {replace, Times - 1}, #{copies => 1}),
+    _ = add_job(replaced, {replace, Times - 1}, #{}),
     timer:sleep(?LONG_JOB_MS div 3);
 work(fail_once, 1) ->
     {error, planned};

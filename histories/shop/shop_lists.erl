@@ -74,7 +74,7 @@ keys(_Entities) -> lists:seq(0, ?ENTITIES - 1).
 -spec child_spec(kind()) -> supervisor:child_spec().
 child_spec(singleton) ->
     Start = {shop_child, start_link, [singleton, 0]},
-    barrel_p2p_singleton:child_spec(#{name => singleton, start => Start, quorum => majority});
+    barrel_p2p_singleton:child_spec(shop:options(#{name => singleton, start => Start}, #{quorum => majority}));
 child_spec(plain_singleton) ->
     Start = {shop_child, start_link, [plain_singleton, 0]},
     barrel_p2p_singleton:child_spec(#{name => plain_singleton, start => Start, quorum => none});

@@ -57,8 +57,12 @@ init([]) ->
 -spec start_worker() -> {ok, pid()}.
 start_worker() ->
     Worker = spawn_link(fun serve/0),
-    ok = barrel_p2p:subscribe_reminders(Worker, maps:put(retry_ms, 2000, ?OPTIONS)),
+    ok = barrel_p2p:subscribe_reminders(Worker, worker_options(shop:setting(build))),
     {ok, Worker}.
+
+%% The previous release has no quorum for such a worker, and refuses that option.
+worker_options(current) -> maps:put(quorum, none, worker_options(released));
+worker_options(released) -> maps:put(retry_ms, 2000, ?OPTIONS).
 
 -spec serve() -> no_return().
 serve() ->

@@ -578,6 +578,30 @@ a_cancellation_on_any_node_keeps_a_job_from_running_test() ->
     ?assertEqual(["jobs/cancelled_but_ran"], Judge([ok])),
     ?assertEqual(["jobs/cancelled_but_ran"], Judge([ok, Unconfirmed])).
 
+the_only_voter_adds_a_job_with_one_copy_test() ->
+    Alone = [stop(20, 2), stop(40, 3)],
+    Add = fun(Result) -> request(150, 1, 1, {job, #{work => {sleep, 0}, delay => 9000000}}, Result) end,
+    Judge = fun(Events) -> judge(Events, #{features => [jobs]}) end,
+    ?assertEqual(["jobs/fails_without_fault"], Judge([Alone, Add({error, too_few_nodes})])),
+    ?assert(lists:member("jobs/lost", Judge([Alone, Add(ok), restart(160, 1, [])]))),
+    ?assertNot(lists:member("jobs/lost", Judge([Alone, Add(ok), restart(160, 1, [wipe])]))).
+
+a_cancellation_is_unconfirmed_only_without_a_member_that_it_needs_test() ->
+    MayFail = fun({Add, Cancel}, Host, Fault) ->
+        Added = request(50, 1, 1, {Add, #{work => once, delay => 9000000}}, ok),
+        Unconfirmed = request(150, Host, 2, {Cancel, 1}, {error, {unconfirmed, no_quorum}}),
+        judge([Added, Fault, Unconfirmed]) =:= []
+    end,
+    Job = {job, cancel_job},
+    Reminder = {reminder, cancel_reminder},
+    ?assertNot(MayFail(Reminder, 1, [])),
+    ?assertNot(MayFail(Reminder, 1, kill(100, 3))),
+    ?assert(MayFail(Reminder, 1, [cut(100, 200), kill(101, 3)])),
+    ?assert(MayFail(Reminder, 1, cut(100, 200))),
+    ?assertNot(MayFail(Job, 1, cut(100, 200))),
+    ?assert(MayFail(Job, 3, cut(100, 200))),
+    ?assert(MayFail(Job, 1, [start(10, 4), start(10, 5), {100, 0, {did, cut, [4]}}, cut(100, 200)])).
+
 only_the_ends_of_three_vms_set_a_job_aside_test() ->
     IsInnocent = fun(Fault) ->
         Info = #{fence => 1, attempt => 1},
