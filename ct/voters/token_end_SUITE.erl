@@ -250,13 +250,13 @@ start(Config, Count) ->
 
 start_candidate(Fleet, Node, Options) ->
     Candidate = fun() ->
-        {ok, _} = barrel_p2p:lead(job, Options),
+        {ok, _} = barrel_p2p:lead(job, maps:merge(#{quorum => none}, Options)),
         timer:sleep(infinity)
     end,
     call(Fleet, Node, fun() -> spawn(Candidate) end).
 
 start_counter(Fleet, Nodes) ->
-    Spec = barrel_p2p_singleton:child_spec(#{name => counter, start => {?MODULE, start_link, []}}),
+    Spec = barrel_p2p_singleton:child_spec(#{name => counter, quorum => none, start => {?MODULE, start_link, []}}),
     [{ok, _} = call(Fleet, Node, fun() -> supervisor:start_child(kernel_safe_sup, Spec) end) || Node <- Nodes].
 
 add() ->
