@@ -224,7 +224,7 @@ start_application(Config, Node) ->
     Journal = ?config(journal, Config),
     Start = fun(Kind) -> {test_counter, start_link, [fun(Step, Id) -> record_step(Journal, Step, {Kind, Id}) end] ++ [0 || Kind =:= singleton]} end,
     Children = [
-        barrel_p2p_singleton:child_spec(#{name => singleton, start => Start(singleton), backoff => ?BACKOFF}),
+        barrel_p2p_singleton:child_spec(#{name => singleton, start => Start(singleton), quorum => none, backoff => ?BACKOFF}),
         barrel_p2p_shard_children:child_spec(#{ring => named, partitions => ?PARTITIONS, start => Start(named), backoff => ?BACKOFF}),
         barrel_p2p_shard_children:child_spec(#{start => Start(default), backoff => ?BACKOFF})
     ],
