@@ -784,7 +784,7 @@ resign(Name) -> barrel_p2p_leader:resign(Name).
 
 %% @doc Returns the leader of `Name' as this node sees it.
 -spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed}.
-leader(Name) -> explain_absence(barrel_p2p_leader:leader(Name)).
+leader(Name) -> barrel_p2p_leader:leader(Name).
 
 %% @doc Whether the candidate of this node leads `Name'.
 -spec is_leader(Name :: term()) -> boolean().

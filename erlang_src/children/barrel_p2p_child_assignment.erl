@@ -17,7 +17,7 @@
 owner({singleton, Name}, _Index) ->
     case barrel_p2p_leader:leader(Name) of
         {ok, Node, _} -> Node;
-        {error, no_leader} -> undefined
+        {error, _} -> undefined
     end;
 owner({ring, Name, Size}, Partition) ->
     barrel_p2p_rings:owner(Name, Size, Partition);

@@ -128,7 +128,7 @@ whereis(Name) ->
             catch
                 exit:{_, {gen_server, call, _}} -> undefined
             end;
-        {error, no_leader} ->
+        {error, _} ->
             undefined
     end.
 

@@ -105,12 +105,12 @@ resign(Name) ->
         error -> ok
     end.
 
-%% @doc Returns the leader as this node sees it.
--spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader}.
+%% @doc Returns the leader as this node sees it. A task without a node name cannot see it.
+-spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed}.
 leader(Name) ->
     case find_leader([Candidate || {ok, Key} <- [barrel_p2p_leader_candidates:key(Name)], Candidate <- candidates(Key)]) of
         #{pid := Pid} -> {ok, node(Pid), Pid};
-        undefined -> {error, no_leader}
+        undefined -> barrel_p2p_mode:unless_task(fun() -> {error, no_leader} end)
     end.
 
 %% @doc Whether the candidate of this node leads.
