@@ -15,7 +15,6 @@ defmodule MyApp.Application do
       {:barrel_p2p_queue,
        queue: :reports,
        run: {MyApp.Report, :run},
-       quorum: :majority,
        cron: [[key: :nightly, schedule: "0 0 * * *", payload: :sales]]}
     ]
 
