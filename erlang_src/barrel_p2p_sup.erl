@@ -98,6 +98,7 @@ stop_coordination() ->
 init({restarter, Child}) ->
     {ok, {?RESTART_LIMIT, [Child]}};
 init([]) ->
+    ok = barrel_p2p_crash_filter:install(),
     ok = barrel_p2p_listeners:add(barrel_p2p_vm, ?MODULE),
     ok = barrel_p2p_term:create_counters(),
     ok = barrel_p2p_subscribers:create_table(),

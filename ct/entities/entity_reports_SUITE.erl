@@ -75,10 +75,10 @@ a_netsplit_has_one_report_of_exactly_the_keys_that_both_sides_changed(Config) ->
     Lost = Many ++ Keys(deleted) ++ Keys(new),
     _ = [await_equal(Config, Node, fun list_lost/0, Lost) || Node <- Nodes],
     Named = fun() ->
-        Pattern = "a state of an entity is lost.*a_netsplit.*key: (.*), remedy",
+        Pattern = "a state of an entity is lost.*a_netsplit.*key_id: (.*), remedy",
         lists:usort(lists:append([search_log(Log, Pattern) || Log <- Logs]))
     end,
-    await_equal(Config, A, Named, lists:sort(lists:map(fun barrel_p2p_entity_stats:to_text/1, Lost))),
+    await_equal(Config, A, Named, lists:sort(lists:map(fun barrel_p2p_redact:id/1, Lost))),
     await_equal(Config, A, CountLost, Before + length(Lost)),
     ?assertEqual([{state, minority}], run(Config, B, fun() -> list_lost_states(name()) end)),
     ?assertEqual([majority], run(Config, A, fun() -> lists:usort([call(Key, get) || Key <- Many]) end)),

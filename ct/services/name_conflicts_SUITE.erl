@@ -157,10 +157,11 @@ the_remedy_of_doctor_leaves_one_holder_of_kept_names(Config) ->
     [A, B, C, Observer | _] = all_nodes(Config),
     set_mode(Config, keep),
     Findings = fun() -> barrel_p2p_doctor_names:findings(barrel_p2p_doctor_names:facts()) end,
-    Names = [{twice, N} || N <- lists:seq(1, 50)],
+    %% the log shows only the atoms of a name
+    Names = [{twice, list_to_atom(integer_to_list(N))} || N <- lists:seq(1, 50)],
     Holders = [run(Config, Node, fun() -> lists:map(fun hold/1, Names) end) || Node <- [A, B, C]],
     [await(Config, Node, fun() -> lists:all(fun(Name) -> records({log, Name}) =/= [] end, Names) end) || Node <- [B, C]],
-    [await_pids(Config, Name, [lists:nth(N, Pids) || Pids <- Holders]) || {_, N} = Name <- Names],
+    [await_pids(Config, Name, [lists:nth(N, Pids) || Pids <- Holders]) || {N, Name} <- lists:enumerate(Names)],
     [await(Config, Node, fun has_no_resolver/0) || Node <- [B, C]],
     [#{level := warning, remedy := Remedy, details := #{count := 50}}] = run(Config, Observer, Findings),
     ?assertMatch({match, _}, re:run(Remedy, "name_conflict, oldest.*barrel_p2p:resolve_name_conflicts")),
@@ -239,7 +240,7 @@ a_failing_function_keeps_both_and_does_not_block_the_registry(Config) ->
     assert_events(Config, Nodes, failing, [event(Name, Older, Younger, none) || {Name, Older, Younger} <- Conflicts]),
     [await_pids(Config, Name, [Older, Younger]) || {Name, Older, Younger} <- Conflicts],
     ?assertMatch(
-        [timeout, {error, failed, _}, {exit, killed}, {returned, "older"}, {returned, _}, {error, undef, _}],
+        [timeout, {error, failed, _}, {exit, killed}, {returned, '...'}, {returned, _}, {error, undef, _}],
         [Reason || {Name, _, _} <- Conflicts, {error, #{reason := Reason, remedy := _}} <- records(Config, B, {log, Name})]
     ),
     [{Hanging, Registered}] = records(Config, B, hanging),

@@ -65,7 +65,7 @@ format_reason({no_channel, Nodes}) ->
     Text = names("no channel has opened to the members without a token: ", Nodes),
     <<Text/binary, "; if that lasts, make the authority with --cookie-file, from their cookie">>;
 format_reason({failing, Rings}) ->
-    names("the node cannot start the children of the rings ", [barrel_p2p_text:term(Ring, 160) || Ring <- Rings]);
+    names("the node cannot start the children of the rings ", lists:map(fun barrel_p2p_redact:to_text/1, Rings));
 format_reason({raft, Group, Wait}) ->
     {What, Remedy} = barrel_p2p_raft_text:explain(Wait),
     unicode:characters_to_binary(["Raft group ", barrel_p2p_text:name(Group), ": ", What, "; ", Remedy]);

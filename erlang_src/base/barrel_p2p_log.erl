@@ -5,7 +5,8 @@
 %%%
 %%% Erlang modules call {@link report/3}, which runs in the caller and works in early boot. Rust queues its entries, and
 %%% this server reads them. Both become `logger' reports, in the domains `[barrel_p2p]' and `[barrel_p2p, native]'.
-%%% If the server restarts, only entries that overflow Rust's queue are lost. The library installs no handler.
+%%% If the server restarts, only entries that overflow Rust's queue are lost. The library installs no handler,
+%%% and one primary filter, {@link barrel_p2p_crash_filter}.
 %%%
 %%% Without a module level, an entry must pass both `notice' and the primary level of `logger'. The key `log_level' and
 %%% {@link set_level/1} set a module level, which replaces both.
@@ -53,7 +54,8 @@ set_level(Level) ->
 report(Level, What) ->
     report(Level, What, #{}).
 
-%% @doc Logs what happened, with fields. The field `remedy' says what the operator should do.
+%% @doc Logs what happened, with fields. The field `remedy' says what the operator should do. Keys and names
+%% pass {@link barrel_p2p_redact:fields/1}. The caller redacts any other term of the application.
 -spec report(logger:level(), binary() | string(), map()) -> ok.
 report(Level, What, Fields) ->
     report(Level, What, Fields, #{}).
@@ -61,7 +63,8 @@ report(Level, What, Fields) ->
 %% @doc Like {@link report/3}, with metadata for handlers, which is not part of the text.
 -spec report(logger:level(), binary() | string(), map(), logger:metadata()) -> ok.
 report(Level, What, Fields, Metadata) ->
-    log(Level, Fields#{what => unicode:characters_to_binary(What)}, Metadata#{domain => [barrel_p2p]}).
+    Shown = barrel_p2p_redact:fields(Fields),
+    log(Level, Shown#{what => unicode:characters_to_binary(What)}, Metadata#{domain => [barrel_p2p]}).
 
 %% @doc Like {@link report/3}, for a caller that must not run the handlers. A new process runs them,
 %% or this server if the VM is at its process limit.
@@ -72,8 +75,7 @@ report_later(Level, What, Fields) ->
         {error, system_limit} -> gen_server:cast(?MODULE, {report, Level, What, Fields})
     end.
 
-%% @doc Logs a message that a server drops. The entry has only the first element of a tuple, because
-%% the rest may be data of the application. A timer, a monitor or a reply that has come late is no fault.
+%% @doc Logs a message that a server drops. A timer, a monitor or a reply that has come late is no fault.
 -spec report_unexpected(module(), Message :: term()) -> ok.
 report_unexpected(Server, Message) ->
     case is_late(Message) of
@@ -82,7 +84,7 @@ report_unexpected(Server, Message) ->
         false ->
             report(warning, "a server has dropped a message that it does not expect", #{
                 server => Server,
-                message => describe_message(Message),
+                message => barrel_p2p_redact:term(Message),
                 remedy => <<"none, unless your code has sent it; then correct its receiver">>
             })
     end.
@@ -93,10 +95,6 @@ is_late({'EXIT', _From, _Reason}) -> true;
 is_late({[alias | Alias], _Reply}) -> is_reference(Alias);
 is_late({Request, _Reply}) -> is_reference(Request);
 is_late(_Message) -> false.
-
-describe_message(Message) when is_atom(Message) -> Message;
-describe_message(Message) when is_atom(element(1, Message)) -> {element(1, Message), '...'};
-describe_message(_Message) -> '...'.
 
 %% @private One line for a report, the remedy last. Texts may come from other nodes, so control characters are escaped.
 -spec format_report(map()) -> {io:format(), [term()]}.
@@ -114,6 +112,8 @@ format_report(#{what := What} = Report) ->
 
 -spec init([]) -> {ok, detached, {continue, attach}}.
 init([]) ->
+    %% the carrier also runs without the application
+    ok = barrel_p2p_crash_filter:install(),
     {ok, detached, {continue, attach}}.
 
 -spec handle_continue(attach, detached) -> {noreply, attached | detached}.

@@ -70,7 +70,7 @@ warn_once(Key, {Function, Keys}) ->
             ok = persistent_term:put(?MODULE, Warned#{Id => []}),
             barrel_p2p_log:report(warning, "a function got an option that it does not have", #{
                 function => list_to_binary(Function),
-                key => unicode:characters_to_binary(barrel_p2p_text:term(Key, 80)),
+                key => barrel_p2p_redact:approve(unicode:characters_to_binary(barrel_p2p_text:term(Key, 80))),
                 remedy => suggest(Key, Keys)
             })
     end.

@@ -167,10 +167,10 @@ log(Reason, Bytes) ->
         begins => excerpt(Bytes)
     }).
 
-%% The first 64 bytes, made printable.
+%% With details, the first 64 bytes, made printable.
 excerpt(Bytes) ->
     Start = binary:part(Bytes, 0, min(64, byte_size(Bytes))),
-    <<<<(if C >= 32, C < 127 -> C; true -> $. end)>> || <<C>> <= Start>>.
+    barrel_p2p_redact:term(<<<<(if C >= 32, C < 127 -> C; true -> $. end)>> || <<C>> <= Start>>).
 
 counters() ->
     persistent_term:get(?COUNTERS).

@@ -275,7 +275,7 @@ request_finish(Kind, #child{pid = Pid} = Child) ->
 
 prepare_move(#child{spec = #{prepare_move := Prepare}, pid = Pid, gates = [Gate | _]} = Child) ->
     Runner = self(),
-    Preparer = spawn_link(fun() ->
+    Preparer = proc_lib:spawn_link(fun() ->
         _ = Prepare(Pid),
         Runner ! {?MODULE, prepared, self()},
         timer:sleep(infinity)

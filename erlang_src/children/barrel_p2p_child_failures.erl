@@ -20,6 +20,8 @@
     step := start | exit,
     failures := pos_integer(),
     reason := binary(),
+    %% the reason without the data of users
+    summary := binary(),
     until := integer()
 }.
 
@@ -75,21 +77,25 @@ works_only_elsewhere({_, _, Size} = Set) ->
 -spec record(set(), Index :: non_neg_integer(), Failure) -> ok when
     Failure :: #{step := start | exit, reason := term(), failures := pos_integer(), delay_ms := non_neg_integer()}.
 record(Set, Index, #{step := Step, reason := Reason, failures := Failures} = Failure) ->
-    Text = unicode:characters_to_binary(io_lib:format("~0tP", [Reason, 12], [{chars_limit, 300}])),
+    Text = format_reason(barrel_p2p_redact:details(Reason)),
+    Summary = format_reason(barrel_p2p_redact:term(Reason)),
     IsFirst = Step =:= start andalso not has_failed(barrel_p2p_child_slots:slot(Set, Index)),
     case is_failing(Failures) orelse Step =:= start of
-        true -> store(Set, Index, Failure#{reason := Text});
+        true -> store(Set, Index, Failure#{reason := Text, summary => Summary});
         false -> ok
     end,
     ok = barrel_p2p_coordination:count(failed_children),
     %% then only the powers of two, so that many failing children do not flood the log
     case IsFirst orelse Failures band (Failures - 1) =:= 0 of
         true ->
-            Fields = Failure#{reason := Text, child => barrel_p2p_child_slots:describe(Set, Index)},
+            Fields = Failure#{reason := Summary, child => barrel_p2p_child_slots:describe(Set, Index)},
             barrel_p2p_log:report(warning, "a child has failed, and is started again", Fields);
         false ->
             ok
     end.
+
+format_reason(Reason) ->
+    unicode:characters_to_binary(io_lib:format("~0tP", [Reason, 12], [{chars_limit, 300}])).
 
 %% @doc Reports a start that has not ended after `Ms'. The caller repeats this while it lasts.
 -spec record_slow_start(set(), Index :: non_neg_integer(), Ms :: non_neg_integer()) -> ok.
@@ -104,7 +110,7 @@ record_slow_start(Set, Index, Ms) ->
             })
     end,
     Text = iolist_to_binary(["a start that has lasted ", integer_to_list(Ms div 1000), " s"]),
-    store(Set, Index, #{step => start, reason => Text, failures => ?FAILING, delay_ms => 0}).
+    store(Set, Index, #{step => start, reason => Text, summary => Text, failures => ?FAILING, delay_ms => 0}).
 
 store(Set, Index, Failure) ->
     {Ms, Facts} = maps:take(delay_ms, Failure),

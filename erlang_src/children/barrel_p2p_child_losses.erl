@@ -132,10 +132,10 @@ explain(killed) ->
     {<<"the child did not stop in time and was killed">>,
         <<"drain a node before it stops, raise shutdown, or call hand_over/1 first in terminate">>};
 explain(entity_killed) ->
-    {<<"the process of one of its entities was killed; the log names the key">>,
+    {<<"the process of one of its entities was killed; the log has the id of the key">>,
         <<"end an entity with another reason than kill, or give the entities a store">>};
 explain(unread_write) ->
-    {<<"an entity has continued without a state that only an unreachable node had; the log names the key">>,
+    {<<"an entity has continued without a state that only an unreachable node had; the log has the id of the key">>,
         <<
             "to lose nothing in a netsplit, give entities in a map merge/3, or use the Raft store or a "
             "database; if a node has started alone, use the mode production with contacts that name most nodes"

@@ -51,9 +51,12 @@ name({default, _Tag, _Size}) -> {ring, default}.
 
 %% @doc Returns a text for logs and findings.
 -spec describe(set(), Index :: non_neg_integer()) -> binary().
-describe({singleton, Name}, _Index) -> format("singleton ~ts", [barrel_p2p_text:term(Name, 160)]);
-describe({ring, Name, _Size}, Partition) -> format("partition ~b of ring ~ts", [Partition, barrel_p2p_text:term(Name, 160)]);
+describe({singleton, Name}, _Index) -> format("singleton ~ts", [format_name(Name)]);
+describe({ring, Name, _Size}, Partition) -> format("partition ~b of ring ~ts", [Partition, format_name(Name)]);
 describe({default, _Tag, _Size}, Partition) -> format("partition ~b of the default ring", [Partition]).
+
+format_name(Name) ->
+    barrel_p2p_text:term(barrel_p2p_redact:term(Name), 160).
 
 format(Format, Arguments) ->
     unicode:characters_to_binary(io_lib:format(Format, Arguments, [{chars_limit, 200}])).

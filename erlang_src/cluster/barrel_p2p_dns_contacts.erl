@@ -306,14 +306,14 @@ log_changes(#{empty := WasEmpty, unresolved := WasUnresolved, failed := HadFaile
 
 log_unresolved({Host, Reason}) ->
     barrel_p2p_log:report(warning, "the lookup of a name in contact_nodes failed", #{
-        name => unicode:characters_to_binary(Host),
+        name => barrel_p2p_redact:approve(unicode:characters_to_binary(Host)),
         reason => Reason,
         remedy => <<"repair the name server of this name and of its SRV targets; this node keeps trying">>
     }).
 
 log_empty(Host) ->
     barrel_p2p_log:report(notice, "DNS has no address for a name in contact_nodes", #{
-        name => unicode:characters_to_binary(Host),
+        name => barrel_p2p_redact:approve(unicode:characters_to_binary(Host)),
         remedy => <<"none while its nodes are being created; else correct the name or the name server">>
     }).
 

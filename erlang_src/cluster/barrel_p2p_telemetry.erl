@@ -10,7 +10,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, emit/3]).
+-export([start_link/0, emit/3, emit/4]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -41,10 +41,27 @@ start_link() ->
 %% @doc Emits `[barrel_p2p | Name]', and adds the measurement `system_time'. Never blocks.
 -spec emit(Name :: [atom()], Measurements :: #{atom() => number()}, Metadata :: map()) -> ok.
 emit(Name, Measurements, Metadata) ->
+    emit(Name, Measurements, Metadata, #{}).
+
+%% @doc Like {@link emit/3}. Keys and names pass {@link barrel_p2p_redact:fields/1}. A handler gets them
+%% whole from the function `details' in the metadata, together with `Details'. No formatter prints what
+%% a function holds.
+-spec emit(Name :: [atom()], Measurements :: #{atom() => number()}, Metadata :: map(), Details :: map()) -> ok.
+emit(Name, Measurements, Metadata, Details) ->
     case erlang:module_loaded(telemetry) of
-        true -> gen_server:cast(?MODULE, {emit, {[barrel_p2p | Name], Measurements#{system_time => erlang:system_time()}, Metadata}});
-        false -> ok
+        true ->
+            Timed = Measurements#{system_time => erlang:system_time()},
+            gen_server:cast(?MODULE, {emit, {[barrel_p2p | Name], Timed, redact(Metadata, Details)}});
+        false ->
+            ok
     end.
+
+redact(Metadata, Details) when is_map_key(name, Metadata); is_map_key(key, Metadata) ->
+    Whole = maps:merge(Metadata, Details),
+    Shown = barrel_p2p_redact:choose(barrel_p2p_redact:fields(Metadata), Whole),
+    Shown#{details => fun() -> Whole end};
+redact(OfNodes, _Details) ->
+    OfNodes.
 
 %%%===================================================================
 %%% gen_server

@@ -52,7 +52,7 @@ send(Name, [{Key, Request} | Later] = Requests) ->
             barrel_p2p_log:report(error, "states or casts of entities are lost after a pause or a netsplit", #{
                 entities => Name,
                 requests => length(Requests),
-                reason => barrel_p2p_entity_stats:to_text(Reason),
+                reason => barrel_p2p_redact:to_text(Reason),
                 remedy => <<"use calls, and Raft or a database, for updates that must not be lost">>
             })
     end.

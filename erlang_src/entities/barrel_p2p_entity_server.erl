@@ -81,6 +81,8 @@
     confirmed_at = 0 :: stamp()
 }).
 
+%% The name and the key, from `terminate' on.
+-define(ENDED, {?MODULE, ended}).
 -define(HIBERNATE_MS, 5000).
 %% A few requests grow a heap to 12 KiB. Hibernation copies the state, so only a small heap does it early.
 -define(SHRINK_MS, 100).
@@ -145,9 +147,8 @@ suspend_and_read(Pid) ->
 begin_request(Name, Key) ->
     case get(?MODULE) of
         undefined ->
-            case get('$process_label') of
-                %% in `terminate'
-                {barrel_p2p_entity, Name, Key} -> self;
+            case get(?ENDED) of
+                {Name, Key} -> self;
                 _ -> 0
             end;
         #entity{} = Entity ->
@@ -200,7 +201,8 @@ delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
 -spec init({#entity{}, saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
 init({#entity{name = Name, key = Key, module = Module} = Entity, Saved}) ->
     _ = put('$initial_call', {Module, init, 2}),
-    _ = put('$process_label', {barrel_p2p_entity, Name, Key}),
+    %% the crash report of a linked process shows the label
+    _ = put('$process_label', {barrel_p2p_entity, barrel_p2p_redact:term(Name), barrel_p2p_redact:term(Key)}),
     ok = update(Entity),
     #entity{dump = Given} = Loaded = load(Saved, Entity),
     {State, Action} =
@@ -270,10 +272,11 @@ handle_info(Message, State) ->
 
 -spec terminate(term(), term()) -> ok.
 terminate(Reason, State) ->
-    #entity{module = Module} = Entity = get(?MODULE),
+    #entity{name = Name, key = Key, module = Module} = Entity = get(?MODULE),
     ok = report_end(self(), Entity),
     %% a crash report shows the dictionary, also if `format_status' hides the state
     _ = erase(?MODULE),
+    _ = put(?ENDED, {Name, Key}),
     %% these are of a callback that has crashed
     _ = take_replies(),
     case barrel_p2p_callback:exists(Module, terminate, 2) of
@@ -290,17 +293,34 @@ format_status(Status) ->
     {Module, init, 2} = get('$initial_call'),
     Unwrapped = maps:map(fun unwrap_message/2, Status),
     case barrel_p2p_callback:exists(Module, format_status, 1) of
-        true -> maps:map(fun add_key/2, Module:format_status(Unwrapped));
-        false -> maps:map(fun add_key/2, Unwrapped)
+        true -> add_key(approve_changes(Unwrapped, Module:format_status(Unwrapped)));
+        false -> add_key(Unwrapped)
     end.
+
+%% The application has decided what a report shows of each item that it has changed. Only a report has
+%% a `reason', and only a report passes `barrel_p2p_crash_filter'.
+approve_changes(#{reason := _} = Given, Returned) ->
+    Approve = fun
+        (Item, Value) when Item =:= log; Value =:= map_get(Item, Given) -> Value;
+        (_Item, Value) -> approve(Value)
+    end,
+    maps:map(Approve, Returned);
+approve_changes(_Given, Returned) ->
+    Returned.
+
+approve(Term) ->
+    barrel_p2p_redact:choose(barrel_p2p_redact:approve(Term), Term).
 
 unwrap_message(message, {?MODULE, {call, _Depth, _From, _Caller, Request}}) -> Request;
 unwrap_message(message, {?MODULE, {cast, _Depth, _Arrived, Request}}) -> Request;
 unwrap_message(_Item, Value) -> Value.
 
 %% Reports show the label of a process only from OTP 27 on.
-add_key(message, Message) -> {get('$process_label'), Message};
-add_key(_Item, Value) -> Value.
+add_key(#{message := Message} = Status) ->
+    {Name, Key} = get(?ENDED),
+    Status#{message := {{barrel_p2p_entity, Name, approve(barrel_p2p_redact:label(Key))}, Message}};
+add_key(Status) ->
+    Status.
 
 %%%===================================================================
 %%% Commands
@@ -344,7 +364,7 @@ handle_command({after_messages, Command, Deadline} = Postponed, #entity{name = N
         {_, 0} ->
             barrel_p2p_log:report(warning, "the mailbox of an entity does not become empty, and is lost in its stop", #{
                 entities => Name,
-                key => barrel_p2p_entity_stats:to_text(Key),
+                key => Key,
                 remedy => <<"send work that must go on with barrel_p2p_entity:cast/3, also to the own key">>
             }),
             handle_command(Command, Entity, State);
@@ -418,8 +438,8 @@ handle_message(Message, State) ->
         false ->
             barrel_p2p_log:report(warning, "an entity has dropped a message", #{
                 entities => Name,
-                key => barrel_p2p_entity_stats:to_text(Key),
-                message => barrel_p2p_entity_stats:to_text(Message),
+                key => Key,
+                message => barrel_p2p_redact:to_text(Message),
                 remedy => <<"export handle_info/2">>
             }),
             {noreply, State, infinity}

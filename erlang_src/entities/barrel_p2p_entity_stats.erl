@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_stats).
 
 %% Reading
--export([list/0, specs/0, read/1, count_in_cluster/1, to_text/1]).
+-export([list/0, specs/0, read/1, count_in_cluster/1]).
 %% Writing
 -export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, emit_counts/1]).
 -export([record_kill/2, log_loss/3, count_loss/3]).
@@ -20,8 +20,11 @@
 -type counters() :: atomics:atomics_ref().
 %% `info' is any callback outside a request.
 -type step() :: start | call | cast | info | terminate | delete.
-%% `failures' counts those in a row. `at' is the monotonic time of the last one.
--type failure() :: #{key := key(), step := step(), reason := binary(), failures := pos_integer(), at := integer()}.
+%% `failures' counts those in a row. `at' is the monotonic time of the last one. `summary' is the
+%% reason without the data of users.
+-type failure() :: #{
+    key := key(), step := step(), reason | summary := binary(), failures := pos_integer(), at := integer()
+}.
 %% `idle' counts the states in memory without a process, and `casts' the unfinished casts. `blocking_keys'
 %% have held up a move for 10 s, or their requests for a minute. Both lists are cut to ten.
 -type summary() :: #{
@@ -117,11 +120,6 @@ count_in_cluster(Name) ->
 count(Name) ->
     lists:sum([map_get(running, read(Spec)) || Spec <- specs(), map_get(name, Spec) =:= Name]).
 
-%% @doc Returns a key, a message or a reason as a short text.
--spec to_text(term()) -> binary().
-to_text(Term) ->
-    unicode:characters_to_binary(barrel_p2p_text:term(Term, 300)).
-
 %%%===================================================================
 %%% Writing
 %%%===================================================================
@@ -151,13 +149,14 @@ record_start(Spec) ->
 -spec record_failure(spec(), #{key := key(), step := step(), reason := term(), failures := pos_integer()}) ->
     failure().
 record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Reason, failures := Failures} = Facts) ->
-    Text = to_text(Reason),
+    Text = barrel_p2p_redact:with_details(fun() -> barrel_p2p_redact:to_text(Reason) end),
+    Summary = barrel_p2p_redact:to_text(barrel_p2p_entity_store:approve_text(map_get(backend, Spec), Reason)),
     ok = increment(failures, Spec),
     ok = note_store_failure(Reason, Spec),
-    Metadata = #{name => Name, key => Key, step => Step, reason => Text},
-    ok = barrel_p2p_telemetry:emit([entity, failure], #{failures => Failures}, Metadata),
+    Metadata = #{name => Name, key => Key, step => Step, reason => Summary},
+    ok = barrel_p2p_telemetry:emit([entity, failure], #{failures => Failures}, Metadata, #{reason => Text}),
     Remedy = find_remedy(Step, Reason, Spec),
-    Fields = Facts#{entities => Name, key := to_text(Key), reason := Text, remedy => Remedy},
+    Fields = Facts#{entities => Name, reason := Summary, remedy => Remedy},
     ok = count_failed_cast(Step, Spec),
     case {has_crash_report(Reason, Remedy), Step} of
         {true, _} -> ok;
@@ -165,12 +164,12 @@ record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Rea
         {false, cast} -> barrel_p2p_log:report(error, "a cast to an entity has failed, and is not repeated", Fields);
         {false, _} -> warn_each_second(failure_logged_at, "an entity has failed", Fields, Spec)
     end,
-    Facts#{reason := Text, at => barrel_p2p_time:now_ms()}.
+    Facts#{reason := Text, summary => Summary, at => barrel_p2p_time:now_ms()}.
 
 count_failed_cast(cast, Spec) -> increment(failed_casts, Spec);
 count_failed_cast(_Step, _Spec) -> ok.
 
-%% OTP reports the crash of a callback, with the key and the request.
+%% OTP reports the crash of a callback, with the id of the key and the kind of the request.
 has_crash_report(Reason, <<?CRASH_REMEDY>>) ->
     Reason =/= killed andalso not barrel_p2p_child_options:is_normal_exit(Reason);
 has_crash_report(_Reason, _Remedy) ->
@@ -226,7 +225,7 @@ find_remedy(processes) -> <<"raise the flag +P of the VM, lower idle, or add nod
 -spec record_refusal(spec(), key(), Limit :: queue | processes) -> ok.
 record_refusal(#{name := Name} = Spec, Key, Limit) ->
     ok = increment(refusals, Spec),
-    Fields = #{entities => Name, key => to_text(Key), limit => Limit, remedy => find_remedy(Limit)},
+    Fields = #{entities => Name, key => Key, limit => Limit, remedy => find_remedy(Limit)},
     warn_each_second(refusal_logged_at, "an entity is overloaded, and refuses requests", Fields, Spec).
 
 %% @doc Reports that the process of a key was killed, which loses a state in memory.
@@ -241,7 +240,7 @@ record_kill(_Spec, _Key) ->
 -spec log_loss(spec(), key(), entity_killed | unread_write) -> ok.
 log_loss(#{name := Name}, Key, Cause) ->
     {_Text, Remedy} = barrel_p2p_child_losses:explain(Cause),
-    Fields = #{entities => Name, key => to_text(Key), cause => Cause, remedy => Remedy},
+    Fields = #{entities => Name, key => Key, cause => Cause, remedy => Remedy},
     barrel_p2p_log:report(error, "a state of an entity is lost", Fields).
 
 %% @doc Records such a loss for the metrics and a drain.

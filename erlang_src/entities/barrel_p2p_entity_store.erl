@@ -53,7 +53,7 @@
 %% Internal: run in the process of a key, and exit on a failure
 -export([load/2, save/5, delete/2, delete/3, confirm/4]).
 %% Internal
--export([admit/1, for_initial_state/1, unwrap_exit/1, has_saved_nothing/2]).
+-export([admit/1, for_initial_state/1, unwrap_exit/1, approve_text/2, has_saved_nothing/2]).
 
 -export_type([version/0]).
 
@@ -194,6 +194,19 @@ for_initial_state({Module, Arg}) ->
         true -> {Module, Module:mark_initial(Arg)};
         false -> {Module, Arg}
     end.
+
+%% @private Approves the text of a failure for the log. The stores of this library export `is_explained/1',
+%% and their texts quote no key and no state.
+-spec approve_text(memory | {module(), term()}, Reason :: term()) -> term().
+approve_text({Module, _Arg}, {Step, {Code, Text}} = Reason) when
+    Step =:= load_failed orelse Step =:= save_failed orelse Step =:= delete_failed, is_binary(Text)
+->
+    case erlang:function_exported(Module, is_explained, 1) of
+        true -> {Step, {Code, barrel_p2p_redact:approve(Text)}};
+        false -> Reason
+    end;
+approve_text(_Backend, Reason) ->
+    Reason.
 
 %% A store of this library exports `is_explained/1' for the errors that need no crash report.
 -spec fail(module(), Reason :: term()) -> no_return().

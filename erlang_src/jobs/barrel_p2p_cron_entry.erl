@@ -72,7 +72,7 @@ times(#{schedule := Schedule, timezone := Zone}, Now) ->
     barrel_p2p_calendar:cron_times(Schedule, Zone, Now).
 
 report_surprises(Queue, #{key := Key, schedule := Schedule}) ->
-    Fields = #{queue => Queue, key => barrel_p2p_redact:term(Key), schedule => Schedule},
+    Fields = #{queue => Queue, key => Key, schedule => Schedule},
     Report = fun({What, Remedy}) -> barrel_p2p_log:report(warning, What, Fields#{remedy => Remedy}) end,
     lists:foreach(Report, list_surprises(Schedule)).
 

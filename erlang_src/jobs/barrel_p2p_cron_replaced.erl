@@ -25,7 +25,7 @@
 report({Queue, Key}, ScheduledAt, Cause) ->
     barrel_p2p_log:report(warning, "a cron job was not done, and its next time has replaced it", #{
         queue => Queue,
-        key => barrel_p2p_redact:term(Key),
+        key => Key,
         scheduled_at => ScheduledAt,
         cause => describe(Cause),
         remedy => <<"if each time needs a run, add a job for that one with barrel_p2p_queue:add">>

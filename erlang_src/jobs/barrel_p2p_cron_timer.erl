@@ -86,7 +86,7 @@ retry(Reason, #state{queue = Queue, entry = #{key := Key}, phase = {offering, Wa
             What = "a cron schedule is delayed, and this node keeps trying",
             Fields = #{
                 queue => Queue,
-                key => barrel_p2p_redact:term(Key),
+                key => Key,
                 reason => Reason,
                 remedy => <<"run barrel_p2p doctor">>
             },

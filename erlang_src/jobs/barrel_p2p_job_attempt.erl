@@ -34,6 +34,9 @@
     confirmation :: confirmation()
 }).
 
+%% Of a reason or a stack trace in the log.
+-define(MAX_CHARS, 1500).
+
 %%%===================================================================
 %%% Processes
 %%%===================================================================
@@ -107,21 +110,34 @@ call_if_current(#call{id = Id, function = Function, arguments = Arguments, confi
 %% @doc Emits the end of an attempt, and logs a failure.
 -spec report(job(), barrel_p2p_job_result:result(), outcome()) -> ok.
 report(Job, ok, _Outcome) ->
-    emit(done, Job, #{});
+    emit(done, Job, #{}, #{});
 report(Job, {snooze, Ms}, Outcome) ->
     ok = maybe_report_replaced(Job, snoozed, Outcome),
-    emit(snoozed, Job, #{delay => Ms});
-report(Job, {cancel, Reason}, _Outcome) ->
-    ok = emit(cancelled, Job, #{reason => Reason}),
-    barrel_p2p_log:report(notice, "a job has cancelled itself", add_job(Job, #{reason => Reason}));
-report(Job, {failed, #{reason := Reason} = Failure}, Outcome) ->
+    emit(snoozed, Job, #{delay => Ms}, #{});
+report(Job, {cancel, #{reason := Reason, summary := Summary}}, _Outcome) ->
+    Shown = barrel_p2p_redact:choose(to_text(Summary), Reason),
+    ok = emit(cancelled, Job, #{reason => Shown}, #{reason => Reason}),
+    barrel_p2p_log:report(notice, "a job has cancelled itself", add_job(Job, #{reason => Shown}));
+report(Job, {failed, #{reason := Reason, exception := Exception} = Failure}, Outcome) ->
     ok = maybe_report_replaced(Job, failed, Outcome),
-    {Exception, Texts} = maps:take(exception, Failure),
-    Metadata = Exception#{reason => Reason, set_aside => Outcome =:= set_aside, outcome => Outcome},
-    ok = emit(failed, Job, Metadata),
+    #{reason := Text, exception := Shown} = Chosen = barrel_p2p_redact:choose(redact(Failure), Failure),
+    Metadata = Shown#{reason => Text, set_aside => Outcome =:= set_aside, outcome => Outcome},
+    ok = emit(failed, Job, Metadata, Exception#{reason => Reason}),
     {Level, What} = describe_outcome(Outcome),
-    Fields = add_job(Job, extend_remedy(Outcome, Texts)),
-    barrel_p2p_log:report(Level, What, Fields, #{crash_reason => to_crash_reason(Exception)}).
+    Fields = add_job(Job, extend_remedy(Outcome, maps:with([reason, stacktrace, remedy], Chosen))),
+    barrel_p2p_log:report(Level, What, Fields, #{crash_reason => to_crash_reason(Shown)}).
+
+redact(#{summary := Summary, exception := #{kind := Kind, stacktrace := Frames}, remedy := Remedy}) ->
+    Calls = barrel_p2p_redact:term(Frames),
+    Exception = #{kind => Kind, error => Summary, stacktrace => Calls},
+    Failure = #{reason => to_text({Kind, Summary}), remedy => Remedy, exception => Exception},
+    case Calls of
+        [] -> Failure;
+        _ -> Failure#{stacktrace => to_text(Calls)}
+    end.
+
+to_text(Redacted) ->
+    unicode:characters_to_binary(barrel_p2p_text:term(Redacted, ?MAX_CHARS)).
 
 %% The report writes to the map, for which the caller must not wait.
 maybe_report_replaced(#{id := Id}, Cause, obsolete) ->
@@ -130,12 +146,12 @@ maybe_report_replaced(#{id := Id}, Cause, obsolete) ->
 maybe_report_replaced(_Job, _Cause, _Outcome) ->
     ok.
 
-emit(Event, #{id := {Queue, Key, _}, fence := Fence, attempt := Attempt, started := Started}, Details) ->
-    Metadata = Details#{queue => Queue, key => Key, attempt => Attempt, fence => Fence},
-    barrel_p2p_telemetry:emit([job, Event], #{duration => erlang:monotonic_time() - Started}, Metadata).
+emit(Event, #{id := {Queue, Key, _}, fence := Fence, attempt := Attempt, started := Started}, Shown, Details) ->
+    Metadata = Shown#{queue => Queue, key => Key, attempt => Attempt, fence => Fence},
+    barrel_p2p_telemetry:emit([job, Event], #{duration => erlang:monotonic_time() - Started}, Metadata, Details).
 
 add_job(#{id := {Queue, Key, _}, attempt := Attempt}, Fields) ->
-    Fields#{queue => Queue, key => barrel_p2p_redact:term(Key), attempt => Attempt}.
+    Fields#{queue => Queue, key => Key, attempt => Attempt}.
 
 describe_outcome(retrying) -> {warning, "a job has failed, and is repeated later"};
 describe_outcome(set_aside) -> {error, "a job has failed, and is set aside"};

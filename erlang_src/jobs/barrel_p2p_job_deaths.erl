@@ -185,4 +185,4 @@ report_alone({Id, Attempt}) ->
     report(warning, <<"a job has lost its VM, and is repeated alone">>, Id, Fields).
 
 report(Level, What, {Queue, Key, _}, Fields) ->
-    barrel_p2p_log:report(Level, What, Fields#{queue => Queue, key => barrel_p2p_redact:term(Key)}).
+    barrel_p2p_log:report(Level, What, Fields#{queue => Queue, key => Key}).

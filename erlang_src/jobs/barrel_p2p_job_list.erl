@@ -52,8 +52,7 @@ read(Id) ->
 %% @doc Returns the id by which an operator names a job. A key can be too long to show, or impossible to type.
 -spec to_id(Key :: term()) -> binary().
 to_id(Key) ->
-    <<Hash:6/binary, _/binary>> = erlang:md5(barrel_p2p_canonical:encode(Key)),
-    string:lowercase(binary:encode_hex(Hash)).
+    barrel_p2p_redact:id(Key).
 
 is_current({[], _, _}) ->
     false;

@@ -3,8 +3,8 @@
 %%%
 %%% @doc Calls the function of a job, and converts its end to a result of limited size.
 %%%
-%%% A failure has the exception for error trackers, and texts for people. The texts leave out what an
-%%% Elixir struct hides from `Inspect'.
+%%% A failure has the exception for error trackers, and texts for the listing of jobs. The texts leave out
+%%% what an Elixir struct hides from `Inspect'. The `summary' is the error for the log.
 -module(barrel_p2p_job_result).
 
 %% API
@@ -17,10 +17,12 @@
     reason := binary(),
     remedy := binary(),
     stacktrace => binary(),
+    summary := term(),
     exception := exception()
 }.
+-type cancellation() :: #{reason := binary(), summary := term()}.
 -type result() ::
-    ok | {cancel, Reason :: binary()} | {snooze, Ms :: non_neg_integer()} | {failed, failure()}.
+    ok | {cancel, cancellation()} | {snooze, Ms :: non_neg_integer()} | {failed, failure()}.
 
 %% Terms of any size become text of about this length, before they reach a process of the library.
 -define(MAX_CHARS, 1500).
@@ -37,19 +39,20 @@ call({Module, Function}, Arguments) ->
         Kind:Reason:Stacktrace ->
             Frames = lists:takewhile(fun(Frame) -> element(1, Frame) =/= ?MODULE end, Stacktrace),
             Text = format_as_elixir(format_banner, [Kind, Reason, Frames], {Kind, Reason}),
-            Failure = describe(Text, Kind, normalize(Kind, Reason, Frames), Frames),
+            Failure = describe(Text, Kind, Reason, normalize(Kind, Reason, Frames), Frames),
             {failed, Failure#{stacktrace => format_as_elixir(format_stacktrace, [Frames], Frames)}}
     end.
 
 %% @doc Returns the result of a job that an exit signal has ended. Runs no user code.
 -spec from_exit(Reason :: term()) -> result().
 from_exit(Reason) ->
-    {failed, describe(format({exit, barrel_p2p_redact:term(Reason)}), exit, Reason, [])}.
+    {failed, describe(format({exit, barrel_p2p_redact:details(Reason)}), exit, Reason, Reason, [])}.
 
 %% @doc Returns the result of a job that was killed at its timeout.
 -spec from_timeout(Ms :: pos_integer()) -> result().
 from_timeout(Ms) ->
-    Failure = describe(format({timeout, Ms}), exit, {timeout, Ms}, []),
+    Reason = {timeout, Ms},
+    Failure = describe(format(Reason), exit, barrel_p2p_redact:approve(Reason), Reason, []),
     {failed, Failure#{remedy := <<"shorten the job, or raise the option timeout of its worker">>}}.
 
 from_return(ok) ->
@@ -57,27 +60,31 @@ from_return(ok) ->
 from_return({ok, _}) ->
     ok;
 from_return({cancel, Reason}) ->
-    {cancel, inspect(Reason)};
+    {cancel, #{reason => inspect(Reason), summary => summarize(Reason)}};
 from_return({snooze, Ms}) when is_integer(Ms), Ms >= 0, Ms < 1 bsl 62 ->
     {snooze, Ms};
 from_return({error, Reason} = Error) ->
-    {failed, describe(inspect(Error), error, normalize(error, Reason, []), [])};
+    {failed, describe(inspect(Error), error, Reason, normalize(error, Reason, []), [])};
 from_return(Other) ->
     Reason = {bad_result, Other},
-    Failure = describe(inspect(Reason), error, normalize(error, Reason, []), []),
+    Failure = describe(inspect(Reason), error, Reason, normalize(error, Reason, []), []),
     Remedy = <<
         "return ok or {ok, Value} when the job is done; otherwise {error, Reason}, "
         "{cancel, Reason} or {snooze, Milliseconds}"
     >>,
     {failed, Failure#{remedy := Remedy}}.
 
-describe(Text, Kind, Error, Frames) ->
+%% `Error' is the `Reason' as an exception of Elixir, whose fields the summary would lose.
+describe(Text, Kind, Reason, Error, Frames) ->
     Exception = #{
         kind => Kind,
         error => limit_size(Error, Text),
         stacktrace => limit_size(Frames, lists:map(fun drop_arguments/1, Frames))
     },
-    #{reason => Text, remedy => ?REMEDY, exception => Exception}.
+    #{reason => Text, remedy => ?REMEDY, summary => summarize(Reason), exception => Exception}.
+
+summarize(Reason) ->
+    limit_size(barrel_p2p_redact:term(Reason), too_large).
 
 limit_size(Term, Substitute) ->
     case erlang:external_size(Term) > ?MAX_EXCEPTION_BYTES of
@@ -98,7 +105,7 @@ normalize(Kind, Reason, Frames) ->
 
 %% The message of an exception could show hidden fields.
 format_as_elixir(Function, Arguments, Term) ->
-    IsPlain = barrel_p2p_redact:term(Arguments) =:= Arguments,
+    IsPlain = barrel_p2p_redact:details(Arguments) =:= Arguments,
     case IsPlain andalso call_elixir('Elixir.Exception', Function, Arguments) of
         {ok, Text} ->
             join_lines(Text);
@@ -113,7 +120,7 @@ join_lines(Text) ->
     shorten(lists:append(lists:join(" | ", [string:trim(barrel_p2p_text:line(Line)) || Line <- Lines]))).
 
 inspect(Term) ->
-    case barrel_p2p_redact:term(Term) of
+    case barrel_p2p_redact:details(Term) of
         Term ->
             format(Term);
         Redacted ->

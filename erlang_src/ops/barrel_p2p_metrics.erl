@@ -399,7 +399,7 @@ reminders() ->
 
 %% The atom and the binary with the same text are different names.
 name_label(Name) ->
-    unicode:characters_to_binary(io_lib:format("~0tp", [Name])).
+    unicode:characters_to_binary(io_lib:format("~0tp", [barrel_p2p_redact:label(Name)])).
 
 overdue_seconds(At) ->
     lists:max([0 | [barrel_p2p_clock:now(millisecond) - At || At =/= undefined]]) / 1000.

@@ -43,7 +43,7 @@ add(Id, Reason, Max, Writes) ->
             Text = format_reason(Reason),
             Backoff = {barrel_p2p_reminder_pause:duration_ms(), ?MAX_DELAY_MS},
             {Outcome, Change} = decide_failure(Text, Reminder, Max, Backoff),
-            ok = report_crash(Outcome, Id, count(Before) + 1, Text),
+            ok = report_crash(Outcome, Id, count(Before) + 1, Reason),
             write(Change, Id, Reminder, undefined, Writes);
         _ ->
             Writes
@@ -98,18 +98,18 @@ write({Attempts, Text}, Id, #{run := Run}, _SentAt, Writes) ->
     barrel_p2p_reminder_writes:put_attempts(Id, Run, Attempts, Text, Writes).
 
 format_reason(Reason) ->
-    Redacted = barrel_p2p_redact:term(Reason),
+    Redacted = barrel_p2p_redact:details(Reason),
     shorten(lists:flatten(io_lib:format("~0tP", [Redacted, 12], [{chars_limit, ?MAX_REASON_CHARS}]))).
 
 shorten(Chars) ->
     <<<<Char/utf8>> || Char <- lists:sublist(Chars, ?MAX_REASON_CHARS)>>.
 
-report_crash(Outcome, {Queue, Key, _}, Count, Text) ->
+report_crash(Outcome, {Queue, Key, _}, Count, Reason) ->
     Fields = #{
         queue => Queue,
-        key => barrel_p2p_redact:term(Key),
+        key => Key,
         attempts => Count,
-        reason => Text,
+        reason => barrel_p2p_redact:to_text(Reason),
         remedy => <<"correct the worker and call barrel_p2p_reminder:retry/2, or cancel the reminder">>
     },
     case Outcome of

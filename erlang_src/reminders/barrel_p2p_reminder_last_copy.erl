@@ -28,7 +28,7 @@ log(Kind, Queue, Fields) ->
     Ids = barrel_p2p_reminder_index:earliest({queue, Queue}, any, ?MAX_KEYS),
     What = "no node that stays has these " ++ Kind ++ ", so they are lost unless this disk returns",
     barrel_p2p_log:report(notice, What, Fields#{
-        earliest_keys => [barrel_p2p_redact:term(Key) || {_Queue, Key, _Fence} <- Ids],
+        earliest_keys => [barrel_p2p_redact:label(Key) || {_Queue, Key, _Fence} <- Ids],
         dir => barrel_p2p_map_internal:dir(),
         remedy => <<"keep this directory on a volume, and start a node with it; "
             "or start another node before you stop the last one">>

@@ -50,21 +50,21 @@ advance({Queue, _, Fence} = Id, #{at := At, run := Run, repeat := {Rule, Missed}
         stop ->
             stop;
         {error, Reason} ->
-            Redacted = barrel_p2p_redact:term(Reason),
+            Redacted = barrel_p2p_redact:details(Reason),
             Text = unicode:characters_to_binary(io_lib:format("~0tP", [Redacted, 12], [{chars_limit, 200}])),
-            ok = report_first_failure(Run, Id, Text),
+            ok = report_first_failure(Run, Id, Reason),
             RetryAt = barrel_p2p_clock:now(millisecond) + ?RETRY_MS,
             write(Id, RetryAt, {failed, Due, After, binary:part(Text, 0, min(byte_size(Text), 300))})
     end.
 
-report_first_failure({failed, _, _, _}, _Id, _Text) ->
+report_first_failure({failed, _, _, _}, _Id, _Reason) ->
     ok;
-report_first_failure(_Run, {Queue, Key, _}, Text) ->
+report_first_failure(_Run, {Queue, Key, _}, Reason) ->
     What = "the next function of a recurring reminder has failed, so it has no further run",
     barrel_p2p_log:report(error, What, #{
         queue => Queue,
-        key => barrel_p2p_redact:term(Key),
-        reason => Text,
+        key => Key,
+        reason => barrel_p2p_redact:to_text(Reason),
         remedy => <<
             "correct the function on the nodes of the queue's workers, or set the reminder again; "
             "it is called every 10 s"

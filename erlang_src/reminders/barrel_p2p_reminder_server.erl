@@ -650,6 +650,7 @@ remove_reservation(Pid, Queue, #state{reserved = Reserved} = State) ->
     end.
 
 fail_ring(Queue, Reason) ->
-    ok = barrel_p2p_log:report(warning, "the ring of a reminder queue has failed, and is started again", #{queue => Queue, reason => Reason}),
+    Fields = #{queue => Queue, reason => barrel_p2p_redact:term(Reason)},
+    ok = barrel_p2p_log:report(warning, "the ring of a reminder queue has failed, and is started again", Fields),
     _ = erlang:send_after(?RETRY_MS, self(), {start_ring, Queue}),
     failed.

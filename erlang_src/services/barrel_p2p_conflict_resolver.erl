@@ -249,7 +249,7 @@ log({winner, Pid}, Fields) ->
     });
 log({failed, Failure}, Fields) ->
     barrel_p2p_log:report(error, "the function of name_conflict failed, and both nodes keep the via name", Fields#{
-        reason => Failure,
+        reason => barrel_p2p_redact:term(Failure),
         remedy => <<"stop one of the processes, and make the function return the pid of one entry or keep within 5 seconds">>
     }).
 

@@ -177,7 +177,7 @@ log_no_answer(Name, Node, Reason) ->
     barrel_p2p_log:report(warning, "a conflict of a via name cannot be resolved, because a node does not answer", #{
         name => Name,
         node => Node,
-        reason => Reason,
+        reason => barrel_p2p_redact:term(Reason),
         remedy => <<"find out with barrel_p2p ping and barrel_p2p doctor why this node cannot connect; the attempts continue">>
     }).
 

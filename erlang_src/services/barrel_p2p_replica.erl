@@ -127,13 +127,14 @@ start_link(Config) ->
 %% @doc Sends a change with a new timestamp to all replicas of this name, including the local one. The errors
 %% are those of {@link barrel_p2p_plumtree:broadcast/2}.
 -spec broadcast_update(Name :: atom(), {add, Key :: term(), Value :: term()} | {remove, Key :: term()}) ->
-    ok | {error, busy | too_large | not_listening}.
+    ok | {error, busy | too_large | not_listening | not_distributed}.
 broadcast_update(Name, Update) ->
     barrel_p2p_plumtree:broadcast(tag(Name), {delta, delta(Update, barrel_p2p_hlc:now())}).
 
 %% @doc Sends any term to the replicas of this name on all other nodes. The errors are those of
 %% {@link barrel_p2p_plumtree:broadcast/2}.
--spec broadcast_custom(Name :: atom(), term()) -> ok | {error, busy | too_large | not_listening}.
+-spec broadcast_custom(Name :: atom(), term()) ->
+    ok | {error, busy | too_large | not_listening | not_distributed}.
 broadcast_custom(Name, Payload) ->
     barrel_p2p_plumtree:broadcast(tag(Name), {custom, node(), Payload}).
 
@@ -387,8 +388,8 @@ callback(Function, Args, #state{callback = Module, name = Name}) ->
             barrel_p2p_log:report(error, "a callback of a replica failed; what it was given is lost here", #{
                 replica => Name,
                 callback => {Module, Function},
-                reason => {Class, Reason},
-                stacktrace => Stack
+                reason => barrel_p2p_redact:term({Class, Reason}),
+                stacktrace => barrel_p2p_redact:term(Stack)
             }),
             failed
     end.

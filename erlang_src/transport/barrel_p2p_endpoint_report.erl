@@ -19,7 +19,7 @@ opened(Level) ->
             ok;
         #{name := Name, port := Port, key := Key, key_dir := KeyDir, cert_dir := CertDir, key_file := KeyFile} ->
             barrel_p2p_log:report(Level, "the endpoint is open", (maps:from_list([{auth_key_file, KeyFile} || KeyFile =/= undefined]))#{
-                name => Name,
+                name => barrel_p2p_redact:approve(Name),
                 port => Port,
                 fingerprint => barrel_p2p_nif:fingerprint(Key),
                 auth_key_dir => format_dir(KeyDir),
@@ -53,7 +53,9 @@ open_failed(Spec, Reason) ->
         _ ->
             {Text, Remedy} = explain(Spec, Reason),
             barrel_p2p_log:report(error, "the endpoint cannot be opened", #{
-                name => barrel_p2p_endpoint:node_name(Spec), reason => Text, remedy => Remedy
+                name => barrel_p2p_redact:approve(barrel_p2p_endpoint:node_name(Spec)),
+                reason => Text,
+                remedy => Remedy
             })
     end.
 

@@ -215,7 +215,7 @@ report(Name, Reason) ->
             _ -> warning
         end,
     barrel_p2p_log:report(Level, "this node is not registered with epmd", #{
-        name => Name,
+        name => barrel_p2p_redact:approve(Name),
         port => daemon_port(),
         reason => Reason,
         remedy => <<"start an epmd daemon on this machine, or configure {epmd, false}; other nodes of barrel_p2p need none">>

@@ -110,7 +110,7 @@ note_former_name(Former, Name, Dir) ->
     %% The node may have had that name twice.
     _ = prim_file:delete(filename:join([former_dir(Dir), Former, ?ENDED])),
     What = "this node has another name, and keeps its data",
-    barrel_p2p_log:report(notice, What, #{name => Name, former_name => Former}).
+    barrel_p2p_log:report(notice, What, #{name => barrel_p2p_redact:approve(Name), former_name => Former}).
 
 former_dir(NodeDir) ->
     filename:join(NodeDir, "keys/former").

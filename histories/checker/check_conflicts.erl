@@ -74,7 +74,7 @@ has_majority({#serving{host = Host, ms = Ms}, Request}, History) ->
     check_duty:is_owed(voters, Host, in_failover, Ms, Until + ?SPREAD_MS, History).
 
 %% @doc Whether `losses' has a lost update itself, or the key of an order that was undone. If more than
-%% its week has passed since a log entry has named the key, that entry is enough.
+%% its week has passed since a log entry has identified the key, that entry is enough.
 -spec is_reported(#request{}, #episode{}, history()) -> boolean().
 is_reported(#request{subject = List} = Request, Episode, History) ->
     lists:any(fun(Row) -> is_row_of(Request, Row, History) end, list_rows(List, Episode, History)) orelse
@@ -90,10 +90,12 @@ list_rows(Name, #episode{to = To}, #history{entries = Entries}) ->
     ],
     lists:foldl(fun(Rows, Known) -> Known ++ (Rows -- Known) end, [], Listings).
 
-%% @doc Whether the log has named the key of a request so long ago that `losses' may have dropped it.
+%% @doc Whether the log has identified the key of a request so long ago that `losses' may have dropped it.
 -spec is_past_listing(#request{}, #episode{}, history()) -> boolean().
 is_past_listing(#request{subject = {Kind, Key}, began = Began}, #episode{to = To}, History) ->
-    Pattern = io_lib:format("a state of an entity is lost.*\\Q{~s,~b}\\E", [Kind, Key]),
+    %% the previous release logs the key itself
+    Named = io_lib:format("\\Q{~s,~b}\\E|key_id: ~s", [Kind, Key, barrel_p2p_redact:id({Kind, Key})]),
+    Pattern = ["a state of an entity is lost.*(", Named, ")"],
     check_history:is_logged(Pattern, Began, To - ?WEEK_MS, History).
 
 is_row_of(#request{action = order, began = Began}, {Ms, _Ids}, History) ->

@@ -68,7 +68,7 @@ causes() ->
         {"Node .* not responding", {any, [cut, pair_cut, pause, skip]}},
         {"a job is not repeated: three VMs", {any, [fatal_job, kill]}},
         {"a job is not repeated: several VMs", {any, ?SILENCES}},
-        {"[Nn]o space left|enospc", {own, [full_disk]}},
+        {"[Nn]o space left|enospc|\\{disk,'\\.\\.\\.'\\}", {own, [full_disk]}},
         {"clock .* ahead|a time in the future", {any, [clock]}},
         {"start_error|application_master", {own, [stop, token, no_token, bad_set_up, full_disk]}},
         {"it has no node_dir", {own, [bad_set_up]}},
@@ -140,7 +140,9 @@ is_disk_logged(From, To, History) ->
 
 judge_fatal_jobs(#history{episodes = Episodes} = History) ->
     IsLogged = fun(Key, To) ->
-        check_history:is_logged(["set aside.*key: ", integer_to_list(Key)], 0, To, History)
+        %% the previous release logs the key itself
+        Named = ["key: ", integer_to_list(Key), "|key_id: ", barrel_p2p_redact:id(Key)],
+        check_history:is_logged(["set aside.*(", Named, ")"], 0, To, History)
     end,
     [
         check_history:verdict({log_omits, set_aside}, IsLogged(Key, To), To, #{key => Key})

@@ -35,10 +35,10 @@ a_singleton_reports_its_term_and_its_handover() ->
     {ok, Singleton} = barrel_p2p_singleton:start_link([{name, n}, {start, {test_counter, start_link, [fun(_, _) -> ok end, id]}}]),
     {_, #{name := n, fence := Fence}} = event([leader, elected]),
     Slot = #{kind => singleton, name => n, partition => 0, fence => Fence},
-    ?assertMatch({#{duration := Time, state_bytes := 0}, Slot} when Time > 0, event([handover, acquired])),
+    ?assertMatch({#{duration := Time, state_bytes := 0}, Slot} when Time > 0, whole_event([handover, acquired])),
     ok = gen_server:stop(Singleton),
     Bytes = byte_size(term_to_binary(0)),
-    ?assertMatch({#{state_bytes := Bytes}, Slot}, event([handover, released])),
+    ?assertMatch({#{state_bytes := Bytes}, Slot}, whole_event([handover, released])),
     ?assertMatch({_, #{name := n, fence := Fence}}, event([leader, revoked])).
 
 a_reminder_is_reported_when_it_fires() ->
@@ -47,7 +47,7 @@ a_reminder_is_reported_when_it_fires() ->
         begin
             ok = barrel_p2p:subscribe_reminders(self(), Options),
             ok = barrel_p2p:remind(key, os:system_time(millisecond) - 1000, payload, Options),
-            {#{delay := Delay}, Metadata} = event([reminder, fired]),
+            {#{delay := Delay}, Metadata} = whole_event([reminder, fired]),
             ?assert(erlang:convert_time_unit(Delay, native, millisecond) >= 1000),
             receive
                 {barrel_p2p_reminder, key, payload, Fence} -> ?assertEqual(#{queue => Queue, key => key, fence => Fence}, Metadata)
@@ -71,11 +71,11 @@ each_attempt_of_a_job_is_reported() ->
     attach(fun(_) -> ok end),
     {ok, Worker} = barrel_p2p_queue:start_link(#{queue => q, run => {?MODULE, fail_once}, backoff => {1, 1}}),
     ok = barrel_p2p_queue:add(q, key, payload),
-    {_, #{fence := Fence} = Failed} = event([job, failed]),
+    {_, #{fence := Fence} = Failed} = whole_event([job, failed]),
     Job = #{queue => q, key => key, fence => Fence, attempt => 2},
     First = Job#{attempt := 1, reason => <<"{error,busy}">>, set_aside => false, outcome => retrying},
     ?assertEqual(First#{kind => error, error => busy, stacktrace => []}, Failed),
-    ?assertMatch({#{duration := Time}, Job} when Time > 0, event([job, done])),
+    ?assertMatch({#{duration := Time}, Job} when Time > 0, whole_event([job, done])),
     ok = barrel_p2p_queue:add(q, key, {snooze, 3600000}),
     ?assertMatch({_, #{key := key, delay := 3600000}}, event([job, snoozed])),
     ok = barrel_p2p_queue:add(q, key, {cancel, gone}),
@@ -111,6 +111,12 @@ a_handler_that_blocks_delays_nothing_and_the_queue_is_limited() ->
     ?assertMatch({#{count := 7}, _}, event([telemetry, dropped])),
     ok = barrel_p2p:resign(n),
     ?assertMatch({_, #{name := n}}, event([leader, revoked])).
+
+%% For events that have only atoms of the application, so that `details' adds nothing.
+whole_event(Name) ->
+    {Measurements, #{details := Details} = Metadata} = event(Name),
+    ?assertEqual(Details(), maps:remove(details, Metadata)),
+    {Measurements, Details()}.
 
 start() ->
     Source = ["-module(telemetry).", "-export([execute/3]).", "execute(N, M, D) -> (persistent_term:get(telemetry))(N, M, D)."],

@@ -28,7 +28,7 @@ entities_test_() ->
         fun a_crash_fails_its_request_and_deferred_replies_only/0,
         fun a_failing_key_shows_in_the_tool_and_the_metrics/0,
         fun a_crash_outside_a_request_fails_none/0,
-        fun a_crash_report_names_the_key/0,
+        fun a_crash_report_has_the_id_of_the_key/0,
         fun a_crash_in_dump_keeps_the_earlier_state/0,
         fun a_linked_exit_keeps_the_state/0,
         fun a_kill_is_reported_as_a_loss/0,
@@ -217,12 +217,13 @@ a_crash_outside_a_request_fails_none() ->
     Pid ! continue,
     ?assertEqual(2, call(a, get)).
 
-a_crash_report_names_the_key() ->
+a_crash_report_has_the_id_of_the_key() ->
     start(#{}),
     ok = logger:add_handler(?MODULE, ?MODULE, #{config => self()}),
     try
         ?assertFails(on_purpose, call(<<"key">>, crash)),
-        ?assertMatch(#{last_message := {{_, name, <<"key">>}, crash}, state := 0}, next({gen_server, terminate}))
+        Key = {'...', barrel_p2p_redact:id(<<"key">>)},
+        ?assertMatch(#{last_message := {{_, name, Key}, crash}, state := '...'}, next({gen_server, terminate}))
     after
         logger:remove_handler(?MODULE)
     end.

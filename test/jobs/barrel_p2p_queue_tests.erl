@@ -100,7 +100,7 @@ every_kind_of_failure_is_logged_and_counted() ->
     Good = begin_job(good),
     Failures = [
         {<<"{error,busy}">>, fun() -> {error, busy} end},
-        {<<"{bad_result,{snooze,-1}}">>, fun() -> {snooze, -1} end},
+        {<<"{error,{bad_result,{snooze,'...'}}}">>, fun() -> {snooze, -1} end},
         {<<"{throw,ok}">>, fun() -> throw(ok) end},
         {<<"{exit,normal}">>, fun() -> exit(normal) end},
         {<<"{exit,killed}">>, fun() -> exit(self(), kill) end},
@@ -264,7 +264,7 @@ doctor_separates_deaths_from_failures() ->
     await_counts(#{set_aside => 3}),
     [Deaths, Failures] = barrel_p2p_doctor_queues:findings(barrel_p2p_doctor_queues:facts()),
     ?assertMatch(#{id := queue_job_deaths, details := #{reminders := 1}}, Deaths),
-    ?assertNotEqual(nomatch, string:find(map_get(what, Deaths), "the key huge")),
+    ?assertNotEqual(nomatch, string:find(map_get(what, Deaths), ["the key ", barrel_p2p_redact:id(huge)])),
     ?assertMatch(#{id := queue_set_aside, details := #{reminders := 2}}, Failures),
     add(lost),
     {ok, #{fence := Run}} = barrel_p2p_reminder:get(q, lost),
@@ -611,8 +611,13 @@ end_next(Key, Result) ->
 %% Returns the log entry.
 fail_job(Key, Fun) ->
     begin_job(Key) ! Fun,
+    Named = barrel_p2p_redact:fields(#{key => Key}),
+    Id = maps:get(key_id, Named, Key),
     receive
-        {report, #{what := <<"a job has failed, and is set aside">>, key := Key} = Entry} -> Entry
+        {report, #{what := <<"a job has failed, and is set aside">>} = Entry} when
+            map_get(key, Entry) =:= Id; map_get(key_id, Entry) =:= Id
+        ->
+            Entry
     after 30000 -> error({not_logged, Key})
     end.
 

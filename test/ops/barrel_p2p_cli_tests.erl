@@ -37,7 +37,9 @@ one_name_is_found_without_new_atoms_test() ->
 
 a_name_in_a_remedy_passes_through_a_shell_test() ->
     Names = [carts, <<"carts">>, 'Elixir.A.B', {cart, 1}, 'it\'s $HOME', <<"a\nb">>, "a b"],
-    Words = [[" ", barrel_p2p_admin_text:shell_word(Name)] || Name <- Names],
+    ?assertEqual(<<"NAME">>, barrel_p2p_admin_text:shell_word(<<"carts">>)),
+    Quote = fun() -> [[" ", barrel_p2p_admin_text:shell_word(Name)] || Name <- Names] end,
+    Words = barrel_p2p_redact:with_details(Quote),
     Script = unicode:characters_to_list(["printf '%s\\n'" | Words]),
     Lines = string:lexemes(list_to_binary(test_os:command(["sh", "-c", Script])), "\n"),
     Found = [barrel_p2p_admin_text:find_name(Line, Names) || Line <- Lines],

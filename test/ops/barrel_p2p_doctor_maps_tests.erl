@@ -51,7 +51,9 @@ a_return_is_an_error_until_its_keys_are_settled_test() ->
     Findings = fun(NowMs, One) ->
         barrel_p2p_doctor_map_returns:findings(#{now_ms => NowMs, returns => [One], entity_maps => [states]})
     end,
-    [#{id := map_removals_missed, level := error, what := What}] = Findings(3600000, Return),
+    [#{id := map_removals_missed, level := error, what := What}] =
+        barrel_p2p_redact:with_details(fun() -> Findings(3600000, Return) end),
+    ?assertMatch([#{details := #{keys := [<<_:12/binary>>, <<_:12/binary>>]}}], Findings(3600000, Return)),
     ?assertMatch({match, _}, re:run(What, "^c[^\e]+@host has returned .* 2 keys .* such as a, {b,1}")),
     Settled = Return#{count := 0, keys := []},
     ?assertMatch([#{level := error}], Findings(1000, Settled)),

@@ -193,7 +193,8 @@ hostile_names_stay_inside_json_strings(Port) ->
     Names = [<<"<script>alert(1)</script>">>, <<"a\\\"},\\\\">>, <<"<<\\\"x\\\\ny\\\">>">>, <<"<<255>>">>, <<"undefined">>],
     Rows = [<<"\"name\":\"", Name/binary, "\",\"nodes\"">> || Name <- Names],
     Events = [<<"\"kind\":\"service_registered\",\"name\":\"", Name/binary, "\",">> || Name <- Names],
-    await_frame(Viewer, Rows ++ Events).
+    await_frame(Viewer, [<<"\"kind\":\"service_registered\",\"name\":\"...\",">>]),
+    await_mounted_frame(details, Rows ++ Events).
 
 values_metadata_and_exit_reasons_are_not_shown(Port) ->
     Viewer = view_events(Port),
@@ -228,7 +229,7 @@ findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
     Run = #{key => Secret, attempts => 3, last_error => Secret},
     Carts = #{
         name => carts, has_store_failed => false, failing => 1, blocking_keys => [Secret],
-        failing_keys => [#{key => Secret, step => init, reason => Secret}]
+        failing_keys => [#{key => Secret, step => init, reason => Secret, summary => <<"failed">>}]
     },
     Lost = #{entities => carts, key => Secret},
     Subjects = [
@@ -240,13 +241,20 @@ findings_link_to_tables_and_quote_no_key_or_reason(_Port) ->
         ]}
     ],
     Facts = barrel_p2p_doctor:local_facts(),
-    Incidents = barrel_p2p_doctor:incidents(Facts#{subjects := Subjects}),
-    #{rows := Rows} = barrel_p2p_page_health:describe(Incidents, summary),
+    Evaluate = fun() -> barrel_p2p_doctor:incidents(Facts#{subjects := Subjects}) end,
+    #{rows := Rows} = barrel_p2p_page_health:describe(Evaluate(), summary),
     Tables = [Table || #{table := Table} <- Rows, Table =/= undefined],
     ?assertEqual([entities, entities, entities, queues, queues, queues, queues, queues], Tables),
     ?assertEqual(nomatch, binary:match(term_to_binary(Rows), Secret)),
-    Detailed = barrel_p2p_page_health:describe(Incidents, details),
+    Detailed = barrel_p2p_page_health:describe(barrel_p2p_redact:with_details(Evaluate), details),
     ?assertNotEqual(nomatch, binary:match(term_to_binary(Detailed), Secret)).
+
+an_unknown_finding_shows_only_its_kind_test() ->
+    Finding = barrel_p2p_finding:new(new_fault, warning, "confidential", "confidential", #{}),
+    Incidents = barrel_p2p_doctor_causes:fold([Finding#{subject => entities}]),
+    #{rows := [Row]} = barrel_p2p_page_health:describe(Incidents, summary),
+    ?assertMatch(#{what := <<"new fault">>, remedy := <<"barrel_p2p doctor has", _/binary>>}, Row),
+    ?assertMatch(#{rows := [#{what := <<"confidential">>}]}, barrel_p2p_page_health:describe(Incidents, details)).
 
 %% Neither later channels nor a flood of members make the frame grow.
 a_new_viewer_sees_earlier_events(Port) ->
@@ -254,7 +262,7 @@ a_new_viewer_sees_earlier_events(Port) ->
     ok = barrel_p2p_events:notify({node_down, lost@host, unreachable}),
     [barrel_p2p_page_events ! {nodeup, tool@host, []} || _ <- lists:seq(1, 1000)],
     _ = sys:get_state(barrel_p2p_events),
-    ?assertEqual(100, length(barrel_p2p_page_events:list())),
+    ?assertEqual(100, length(barrel_p2p_page_events:list([]))),
     await_frame(view(Port), [<<"\"kind\":\"node_down\",\"node\":\"lost@host\",\"reason\":\"unreachable\"">>]).
 
 only_a_viewer_with_access_sees_the_key_and_error_of_a_job(Port) ->
@@ -268,8 +276,9 @@ only_a_viewer_with_access_sees_the_key_and_error_of_a_job(Port) ->
     Detailed = await_mounted_frame(details, [Command, <<"\"attempts\":1,">>, <<"private_key">>, <<"private_error">>]),
     ?assertEqual(nomatch, re:run(Detailed, "private_payload")),
     ?assertMatch({match, _}, re:run(Detailed, "\"next_ms\":\\d{13}")),
-    ?assertEqual(nomatch, re:run(await_frame(Viewer, [Command, <<"\"remedy\"">>]), "private")),
-    ?assertEqual(nomatch, re:run(await_mounted_frame(summary, [Command]), "private")),
+    Short = <<"barrel_p2p jobs retry NAME ", Id/binary>>,
+    ?assertEqual(nomatch, re:run(await_frame(Viewer, [Short, <<"\"remedy\"">>]), "private|\\(mail")),
+    ?assertEqual(nomatch, re:run(await_mounted_frame(summary, [Short]), "private|\\(mail")),
     ok = gen_server:stop(Worker).
 
 a_mounted_page_checks_requests_but_not_their_address(_Port) ->
@@ -312,7 +321,7 @@ groups_maps_and_leaders_are_shown(_Port) ->
     {ok, _} = barrel_p2p:new_map(users),
     {ok, _} = barrel_p2p:lead(billing),
     test_groups:await(fun() -> barrel_p2p:is_leader(billing) end),
-    #{groups := Groups, maps := Maps, leaders := Leaders} = barrel_p2p_page_state:read(),
+    #{groups := Groups, maps := Maps, leaders := Leaders} = barrel_p2p_redact:with_details(fun barrel_p2p_page_state:read/0),
     ?assertEqual(#{total => 1, rows => [#{scope => <<"chat">>, name => <<"{room,1}">>, members => 2, local => 2, nodes => 1}]}, Groups),
     ?assertEqual(#{total => 1, rows => [#{name => <<"users">>, entries => 0, persist => false}]}, Maps),
     ?assertEqual(#{total => 1, rows => [#{name => <<"billing">>, node => <<"nonode@nohost">>, candidates => 1}]}, Leaders).

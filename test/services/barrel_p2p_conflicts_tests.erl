@@ -175,7 +175,8 @@ a_loser_that_traps_exits_is_killed_by_default() ->
 
 doctor_reports_only_via_names_with_several_holders() ->
     ok = application:set_env(barrel_p2p, name_conflict, keep),
-    Findings = fun() -> barrel_p2p_doctor_names:findings(barrel_p2p_doctor_names:facts()) end,
+    Check = fun() -> barrel_p2p_doctor_names:findings(barrel_p2p_doctor_names:facts()) end,
+    Findings = fun() -> barrel_p2p_redact:with_details(Check) end,
     yes = barrel_p2p:register_name(single, self()),
     ok = barrel_p2p:register_service(service),
     _ = add_remote(service, 1),

@@ -148,8 +148,8 @@ merge(#{content := {state, First}}, Losers, Key, #{module := Module} = Spec) ->
 report_failure(Reason, Key, #{name := Name}) ->
     barrel_p2p_log:report(warning, "merge/3 of an entity has failed, so only one state continues", #{
         entities => Name,
-        key => barrel_p2p_entity_stats:to_text(Key),
-        reason => barrel_p2p_entity_stats:to_text(Reason),
+        key => Key,
+        reason => barrel_p2p_redact:to_text(Reason),
         remedy => <<"correct merge/3; barrel_p2p losses shows the other state">>
     }).
 

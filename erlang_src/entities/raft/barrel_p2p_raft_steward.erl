@@ -15,7 +15,7 @@
 %% Called by other nodes too
 -export([wake/1, refresh/1, offer_disk/2, change_members/2]).
 %% gen_server
--export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -type name() :: barrel_p2p_raft:name().
 -type id() :: barrel_p2p_raft_disk:id().
@@ -175,11 +175,6 @@ handle_info(Message, State) ->
 terminate(_Reason, #state{name = Name} = State) ->
     _ = stop_server(State),
     barrel_p2p_raft_local:put(Name, route, undefined).
-
-%% The source of a restore has the states of the user.
--spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
-format_status(#{message := {replace_group, _}} = Status) -> Status#{message := replace_group};
-format_status(Status) -> Status.
 
 %%%===================================================================
 %%% Surveys

@@ -219,7 +219,7 @@ table() ->
         {"remsh", [node], shell,
             fun barrel_p2p_admin_nodes:remsh/2,
             "open a shell on a node; exit with Ctrl-G and q"},
-        {"doctor", [], findings,
+        {"doctor", [{flag, details}], findings,
             fun barrel_p2p_admin_state:doctor/2,
             "what is wrong with this node, and what to do about it"},
         {"monitor", [], [time, event, node, service, reason],
@@ -228,8 +228,19 @@ table() ->
     ].
 
 %% @doc Runs a command. `Timeout' limits waits for other nodes, in milliseconds.
+%%
+%% A listing shows the data of users, which the owner of the node has asked for. Findings and metrics
+%% do not, because they end up in tickets and monitoring.
 -spec run(Name :: string(), [term()], Timeout :: pos_integer()) -> answer().
+run(Name, [], Timeout) when Name =:= "doctor"; Name =:= "metrics" ->
+    dispatch(Name, [], Timeout);
 run(Name, Arguments, Timeout) ->
+    case barrel_p2p_redact:with_details(fun() -> dispatch(Name, Arguments, Timeout) end) of
+        {slow, Work} -> {slow, fun() -> barrel_p2p_redact:with_details(Work) end};
+        Answer -> Answer
+    end.
+
+dispatch(Name, Arguments, Timeout) ->
     case lists:keyfind(Name, 1, table()) of
         {Name, [Type | _], _, Run, _} when Type =:= node orelse Type =:= {optional, node}, is_binary(hd(Arguments)) ->
             case barrel_p2p_admin_text:full_name(hd(Arguments)) of

@@ -25,7 +25,7 @@ losses([], _Timeout) ->
 describe_loss(#{entities := Name, key := Key, at := At, lost := Lost}) ->
     #{
         entities => to_text(Name),
-        key => barrel_p2p_entity_stats:to_text(Key),
+        key => barrel_p2p_redact:to_text(Key),
         time => format_time(At),
         state => describe_state(Lost)
     }.

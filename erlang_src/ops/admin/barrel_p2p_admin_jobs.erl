@@ -70,7 +70,7 @@ to_row(#{queue := Queue, key := Key, at := At} = Job) ->
     (maps:with([state, node, attempts], Job))#{
         queue => barrel_p2p_admin_text:short_term(Queue),
         id => barrel_p2p_job_list:to_id(Key),
-        key => barrel_p2p_admin_text:redacted_term(Key),
+        key => barrel_p2p_admin_text:short_term(Key),
         time => barrel_p2p_admin_reminders:format_time(At),
         at_ms => At,
         deaths => maps:get(deaths, Job, 0),
@@ -82,7 +82,7 @@ to_schedule_row({Queue, #{key := Key} = Entry}) ->
     #{last := Last} = barrel_p2p_cron_times:read(Queue, Key, Now),
     (maps:with([schedule, timezone], Entry))#{
         queue => barrel_p2p_admin_text:short_term(Queue),
-        key => barrel_p2p_admin_text:redacted_term(Key),
+        key => barrel_p2p_admin_text:short_term(Key),
         last => format_last(Last),
         next => format_next(barrel_p2p_cron_entry:times(Entry, Now))
     }.
@@ -108,7 +108,7 @@ change(Change, Queue, [Text]) when is_binary(Text) ->
             {error, ["the queue has no job ", Text, "; barrel_p2p jobs lists the ids and keys"]};
         Several ->
             Choices = [
-                [barrel_p2p_job_list:to_id(Key), " for ", barrel_p2p_admin_text:redacted_term(Key)]
+                [barrel_p2p_job_list:to_id(Key), " for ", barrel_p2p_admin_text:short_term(Key)]
              || {_, Key, _} <- Several
             ],
             {error, ["several keys are written ", Text, "; give ", lists:join(", or ", Choices)]}

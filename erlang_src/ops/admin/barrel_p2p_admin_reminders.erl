@@ -54,11 +54,11 @@ queue_row(#{name := Name, nodes := Nodes, jobs := Jobs} = Queue) ->
 
 row(#{key := Key, at := At, payload := Payload, fence := Fence} = Reminder) ->
     #{
-        key => barrel_p2p_admin_text:redacted_term(Key),
+        key => barrel_p2p_admin_text:short_term(Key),
         time => format_time(At),
         at_ms => At,
         owner => barrel_p2p_reminder:owner(Reminder),
-        payload => barrel_p2p_admin_text:redacted_term(Payload),
+        payload => barrel_p2p_admin_text:short_term(Payload),
         fence => Fence,
         queue => format_queue(Reminder),
         repeat => format_repeat(Reminder),
@@ -71,7 +71,7 @@ format_queue(_) -> undefined.
 
 format_repeat(#{failed := _}) -> <<"failed">>;
 format_repeat(#{every := Ms}) -> <<"every ", (integer_to_binary(Ms))/binary, " ms">>;
-format_repeat(#{next := Function}) -> barrel_p2p_admin_text:redacted_term(Function);
+format_repeat(#{next := Function}) -> barrel_p2p_admin_text:short_term(Function);
 format_repeat(_) -> undefined.
 
 %% @doc Formats milliseconds since 1970 as in RFC 3339.

@@ -202,7 +202,7 @@ metrics([], _) ->
     {ok, iolist_to_binary(barrel_p2p_metrics:text())}.
 
 -spec doctor([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
-doctor([], _) ->
+doctor(_Options, _) ->
     Findings = barrel_p2p_doctor:findings(barrel_p2p_doctor:facts()),
     case lists:any(fun barrel_p2p_finding:needs_action/1, Findings) of
         true -> {failed, Findings};

@@ -6,7 +6,7 @@
 
 %% API
 -export([node_of/1, full_name/1, known_nodes/0, find_node/2, matcher/1, find_name/2]).
--export([fingerprint/1, address/1, date/1, short_term/1, short_term/2, redacted_term/1, shell_word/1, count/2]).
+-export([fingerprint/1, address/1, date/1, short_term/1, short_term/2, key/1, shell_word/1, count/2]).
 
 %% Enough to recognize a term, and two of them fit a wide terminal.
 -define(MAX_TERM_CHARS, 80).
@@ -118,7 +118,8 @@ address(Address) ->
 date(Atom) when is_atom(Atom) -> Atom;
 date(Seconds) -> list_to_binary(calendar:system_time_to_rfc3339(min(Seconds, ?LAST_DATE))).
 
-%% @doc Formats a term on one line of at most 80 characters. `...' marks what was cut.
+%% @doc Formats what {@link barrel_p2p_redact:term/1} shows of a term, on one line of at most 80 characters.
+%% `...' marks what was cut.
 -spec short_term(term()) -> binary().
 short_term(Term) ->
     short_term(Term, ?MAX_TERM_CHARS).
@@ -126,20 +127,27 @@ short_term(Term) ->
 %% @doc The same with at most this many characters.
 -spec short_term(term(), MaxChars :: pos_integer()) -> binary().
 short_term(Term, MaxChars) ->
-    Line = barrel_p2p_text:term(Term, 2 * MaxChars),
+    Line = barrel_p2p_text:term(barrel_p2p_redact:term(Term), 2 * MaxChars),
     case length(Line) > MaxChars of
         true -> unicode:characters_to_binary([lists:sublist(Line, MaxChars - 3), "..."]);
         false -> unicode:characters_to_binary(Line)
     end.
 
-%% @doc Like {@link short_term/1}, without the fields that an Elixir struct may hide.
--spec redacted_term(term()) -> binary().
-redacted_term(Term) ->
-    short_term(barrel_p2p_redact:term(Term)).
+%% @doc Formats a key for a finding. Without details that is its id, as in the log.
+-spec key(term()) -> binary().
+key(Key) ->
+    barrel_p2p_redact:choose(barrel_p2p_redact:id(Key), short_term(Key)).
 
 %% @doc Formats a name as an argument for {@link find_name/2}, quoted for a shell if necessary.
+%% A name that may not be shown becomes `NAME'.
 -spec shell_word(term()) -> unicode:chardata().
 shell_word(Name) ->
+    case barrel_p2p_redact:term(Name) of
+        Name -> quote_for_shell(Name);
+        _ -> <<"NAME">>
+    end.
+
+quote_for_shell(Name) ->
     Text = unicode:characters_to_binary(barrel_p2p_text:term(Name)),
     case re:run(Text, "\\A[A-Za-z0-9_.:@]+\\z", [{capture, none}]) of
         match -> Text;

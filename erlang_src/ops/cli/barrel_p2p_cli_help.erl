@@ -159,6 +159,7 @@ explain(cluster) -> "the name of the cluster, which keeps staging from joining p
 explain(contact) -> "host names or addresses of three machines, separated by commas";
 explain(cookie_file) -> "keep the cookie of an existing cluster";
 explain(days) -> "the days for which a node must have been away";
+explain(details) -> "also show keys, names and errors, which may be data of your users";
 explain(discard_state) -> "accept the loss of states that no other node can take";
 explain(dry_run) -> "only show what would change";
 explain(fingerprint) -> "KEY is the fingerprint of a node that was recently refused";

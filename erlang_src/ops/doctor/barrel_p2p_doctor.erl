@@ -12,12 +12,13 @@
 %%% makes the command `doctor' fail, and a `notice' does not. If another finding can cause it, add that
 %%% to {@link barrel_p2p_doctor_causes}.
 %%%
-%%% The live page and the metrics have findings too. A subject that asks other nodes must also have `local_facts/0', and
-%%% a text that quotes data of the application needs a summary in {@link barrel_p2p_page_health}.
+%%% The live page and the metrics have findings too. A subject that asks other nodes must also have `local_facts/0'.
+%%% Format each term of the application with {@link barrel_p2p_redact}, in `findings/1', which the page runs with and
+%%% without details. Then add the id to {@link barrel_p2p_page_findings}.
 -module(barrel_p2p_doctor).
 
 %% API
--export([facts/0, local_facts/0, findings/1, incidents/1, local_incidents/0, subjects/0]).
+-export([facts/0, local_facts/0, try_local_facts/0, findings/1, incidents/1, local_incidents/0, subjects/0]).
 %% Internal, exported for tests
 -export([collect/2]).
 
@@ -130,7 +131,11 @@ findings(Facts) ->
     barrel_p2p_doctor_causes:to_list(incidents(Facts)).
 
 %% @doc Returns each cause with its consequences, the most severe first. Each finding has its `subject'.
--spec incidents(facts()) -> [barrel_p2p_doctor_causes:incident()].
+-spec incidents(facts() | failed) -> [barrel_p2p_doctor_causes:incident()].
+incidents(failed) ->
+    Remedy = "run barrel_p2p doctor for the cause",
+    Failure = barrel_p2p_finding:new(checks_failed, warning, "this node could not be checked", Remedy, #{}),
+    barrel_p2p_doctor_causes:fold([Failure#{subject => node}]);
 incidents(#{check := Check, subjects := Subjects} = Facts) ->
     Late = late([Subject || {late, Subject} <- Subjects]),
     OfNode = barrel_p2p_check:findings(Check) ++ carrier(Facts) ++ endpoint(Facts) ++ Late,
@@ -140,17 +145,18 @@ incidents(#{check := Check, subjects := Subjects} = Facts) ->
     ],
     barrel_p2p_doctor_causes:fold([Finding#{subject => node} || Finding <- OfNode] ++ OfSubjects).
 
-%% @doc Returns the incidents of {@link local_facts/0}. A check fails if a process that it calls is
-%% overloaded or restarts, and that is a finding too.
+%% @doc Returns the incidents of {@link local_facts/0}.
 -spec local_incidents() -> [barrel_p2p_doctor_causes:incident()].
 local_incidents() ->
-    try local_facts() of
-        Facts -> incidents(Facts)
+    incidents(try_local_facts()).
+
+%% @doc A check fails if a process that it calls is overloaded or restarts, and that is a finding too.
+-spec try_local_facts() -> facts() | failed.
+try_local_facts() ->
+    try
+        local_facts()
     catch
-        _:_ ->
-            Remedy = "run barrel_p2p doctor for the cause",
-            Failure = barrel_p2p_finding:new(checks_failed, warning, "this node could not be checked", Remedy, #{}),
-            barrel_p2p_doctor_causes:fold([Failure#{subject => node}])
+        _:_ -> failed
     end.
 
 name(Subject) ->

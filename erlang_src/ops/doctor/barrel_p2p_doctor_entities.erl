@@ -40,7 +40,7 @@ lost({Name, Losses}) ->
     {Cause, Prevention} = barrel_p2p_child_losses:explain(unread_write),
     Keys = [Key || #{key := Key} <- lists:sublist(Losses, ?MAX_NAMED)],
     What = io_lib:format("states were lost in the last hour: ~b keys of the entities ~ts, such as ~ts; for each, ~ts", [
-        length(Losses), format_terms([Name]), format_terms(Keys), Cause
+        length(Losses), format_terms([Name]), format_keys(Keys), Cause
     ]),
     Remedy = ["barrel_p2p losses lists the keys; ", Prevention],
     barrel_p2p_finding:new(states_lost, warning, What, Remedy, #{count => length(Losses)}).
@@ -64,11 +64,15 @@ describe_store(_Stats) -> #{}.
 failing(#{failing_keys := []}) ->
     [];
 failing(#{name := Name, failing := Count, failing_keys := Failures} = Stats) ->
-    [#{step := Step, reason := Reason} | _] = Failures,
+    [#{step := Step, reason := Reason, summary := Summary} | _] = Failures,
+    Shown = barrel_p2p_redact:choose(Summary, Reason),
     What = io_lib:format("~b keys of the entities ~ts keep failing on this node: ~ts; the first in ~s with ~ts", [
-        Count, format_terms([Name]), format_terms([Key || #{key := Key} <- Failures]), Step, Reason
+        Count, format_terms([Name]), format_keys([Key || #{key := Key} <- Failures]), Step, Shown
     ]),
-    Remedy = ["remove the cause, which the log shows; the keys then continue by themselves", offer_deletion(Stats)],
+    Remedy = [
+        "remove the cause, which barrel_p2p failing and the log show; the keys then continue by themselves",
+        offer_deletion(Stats)
+    ],
     [barrel_p2p_finding:new(entities_failing, warning, What, Remedy, #{count => Count})].
 
 offer_deletion(#{has_store_failed := true}) -> "";
@@ -77,12 +81,16 @@ offer_deletion(#{}) -> ". If the state of a key is the cause, drop it with barre
 blocking(#{blocking_keys := []}) ->
     [];
 blocking(#{name := Name, blocking_keys := Keys}) ->
-    What = ["callbacks of the entities ", format_terms([Name]), " hold up requests or a move: ", format_terms(Keys)],
+    What = ["callbacks of the entities ", format_terms([Name]), " hold up requests or a move: ", format_keys(Keys)],
     Remedy =
-        "wait, or look at their processes with barrel_p2p_entity:whereis(Name, Key); "
+        "wait, or get the keys from barrel_p2p doctor --details, and look at their processes with "
+        "barrel_p2p_entity:whereis(Name, Key); "
         "an orderly stop of the node interrupts those callbacks, and moves the states before them; "
         "barrel_p2p_entity:delete(Name, Key) interrupts one after a minute, and drops the state",
     [barrel_p2p_finding:new(entities_stuck, warning, What, Remedy, #{count => length(Keys)})].
+
+format_keys(Keys) ->
+    lists:join(", ", lists:map(fun barrel_p2p_admin_text:key/1, Keys)).
 
 format_terms(Terms) ->
     lists:join(", ", lists:map(fun barrel_p2p_admin_text:short_term/1, Terms)).

@@ -187,7 +187,7 @@ describe({not_elected, Node}, Names) ->
         "check that its node is not frozen and reaches the others with barrel_p2p ping; run barrel_p2p doctor on each node, "
         "because a node that cannot write its map file grants no lease"};
 describe({different, Examples}, Names) ->
-    Quorums = [[barrel_p2p_admin_text:short_term(Quorum), " on ", barrel_p2p_text:value(Node)] || {Quorum, Node} <- Examples],
+    Quorums = [[barrel_p2p_text:term(Quorum, 80), " on ", barrel_p2p_text:value(Node)] || {Quorum, Node} <- Examples],
     What = [
         ["the candidates for ", Names, " have different quorums, "],
         ["so two can lead during a netsplit: ", lists:join(", ", Quorums)]

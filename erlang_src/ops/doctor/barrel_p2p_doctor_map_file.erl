@@ -102,9 +102,12 @@ missing({Map, Keys}) ->
 describe_keys(unknown) ->
     "their keys are unknown; an entity that may have had one of them does not start";
 describe_keys(Keys) when length(Keys) =< ?MAX_SHOWN ->
-    names(Keys);
+    format_keys(Keys);
 describe_keys(Keys) ->
-    io_lib:format("~ts and ~b more", [names(lists:sublist(Keys, ?MAX_SHOWN)), length(Keys) - ?MAX_SHOWN]).
+    io_lib:format("~ts and ~b more", [format_keys(lists:sublist(Keys, ?MAX_SHOWN)), length(Keys) - ?MAX_SHOWN]).
+
+format_keys(Keys) ->
+    lists:join(", ", lists:map(fun barrel_p2p_admin_text:key/1, Keys)).
 
 damaged(Files) ->
     What = io_lib:format(

@@ -44,10 +44,15 @@ entity_finding(#{map := Map, node := Node} = Return) ->
     barrel_p2p_finding:new(map_removals_missed, error, What, Remedy, #{map => Map, node => Node}).
 
 finding(#{map := Map, node := Node, count := Count, keys := Keys} = Return) ->
-    Texts = [unicode:characters_to_binary(barrel_p2p_text:term(Key)) || Key <- Keys],
+    Texts = lists:map(fun format_key/1, Keys),
     What = [describe_return(Return), "; ", describe_keys(Count, Texts)],
     Details = #{map => Map, node => Node, count => Count, keys => Texts},
     barrel_p2p_finding:new(map_removals_missed, error, What, remedy(Count), Details).
+
+%% The operator needs the whole key to remove it.
+format_key(Key) ->
+    Whole = unicode:characters_to_binary(barrel_p2p_text:term(barrel_p2p_redact:term(Key))),
+    barrel_p2p_redact:choose(barrel_p2p_redact:id(Key), Whole).
 
 describe_return(#{map := Map, node := Node, since_ms := SinceMs}) ->
     Since = calendar:system_time_to_rfc3339(SinceMs div 1000, [{offset, "Z"}]),
@@ -69,4 +74,4 @@ remedy(0) ->
     "nothing; this finding ends five minutes after the return";
 remedy(_Count) ->
     "remove each of these keys again, or write it again if it is to stay;"
-    " doctor --json lists up to 1,000 at a time".
+    " doctor --details --json lists up to 1,000 at a time".

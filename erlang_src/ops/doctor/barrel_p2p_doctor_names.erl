@@ -55,7 +55,7 @@ findings(#{duplicates := Duplicates, name_conflict := Mode}) ->
     ].
 
 format_name(Name) ->
-    Text = barrel_p2p_text:term(Name, ?MAX_NAME_CHARS),
+    Text = barrel_p2p_text:term(barrel_p2p_redact:term(Name), ?MAX_NAME_CHARS),
     unicode:characters_to_binary(lists:sublist(Text, ?MAX_NAME_CHARS)).
 
 %% A function may keep both holders on purpose.

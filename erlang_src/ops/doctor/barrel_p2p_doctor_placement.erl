@@ -69,8 +69,9 @@ childless(Nodes) ->
 
 failing([]) ->
     [];
-failing([#{reason := Reason} | _] = Failing) ->
-    What = ["children keep failing on this node: ", join(fun describe/1, Failing), "; the first with ", Reason],
+failing([#{reason := Reason, summary := Summary} | _] = Failing) ->
+    Shown = barrel_p2p_redact:choose(Summary, Reason),
+    What = ["children keep failing on this node: ", join(fun describe/1, Failing), "; the first with ", Shown],
     Remedy =
         "remove the cause, which barrel_p2p failing and the log show; the children are then started again by themselves. "
         "If the state of a child is the cause, drop it with barrel_p2p_singleton:discard_state(Name) or "
@@ -112,7 +113,7 @@ describe(#{set := Set, index := Index}) ->
     barrel_p2p_child_slots:describe(Set, Index).
 
 sizes(Others) ->
-    join(fun({Node, Size}) -> [barrel_p2p_admin_text:short_term(Size), " on ", barrel_p2p_text:value(Node)] end, Others).
+    join(fun({Node, Size}) -> [barrel_p2p_text:term(Size, 80), " on ", barrel_p2p_text:value(Node)] end, Others).
 
 join(Format, Items) ->
     lists:join(", ", lists:map(Format, lists:sublist(Items, ?MAX_NAMED)) ++ ["..." || length(Items) > ?MAX_NAMED]).

@@ -115,7 +115,7 @@ finding({next_failed, _, Count, Key, Reason}, Queue) ->
         queue_next_failed,
         warning,
         io_lib:format("~b recurring jobs of the queue ~ts have no further run, because their next function fails; for ~ts with ~ts", [
-            Count, Queue, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
+            Count, Queue, barrel_p2p_admin_text:key(Key), format_error(Reason)
         ]),
         "correct the function on the nodes of the queue's workers, or add the jobs again",
         #{queue => Queue, reminders => Count}
@@ -136,7 +136,7 @@ finding({deaths, Name, Count, #{key := Key}}, Queue) ->
         queue_job_deaths,
         warning,
         io_lib:format("~b jobs of the queue ~ts are set aside, because VMs died while they ran; one has the key ~ts", [
-            Count, Queue, barrel_p2p_admin_text:redacted_term(Key)
+            Count, Queue, barrel_p2p_admin_text:key(Key)
         ]),
         [
             "check whether the job exhausts the memory, crashes a NIF or halts the VM; then run ",
@@ -149,7 +149,7 @@ finding({withheld, Name, Key}, Queue) ->
         queue_job_withheld,
         warning,
         io_lib:format("the job ~ts of the queue ~ts waits, because several VMs that ran it are dead or unreachable", [
-            barrel_p2p_admin_text:redacted_term(Key), Queue
+            barrel_p2p_admin_text:key(Key), Queue
         ]),
         [
             "reconnect those nodes; if they have died, check whether the job exhausts the memory, and run ",
@@ -164,7 +164,7 @@ finding({replaced, _, #{key := Key, scheduled_at := At, count := Count}}, Queue)
         io_lib:format(
             "~b cron jobs of the queue ~ts were not done when their next time replaced them; "
             "the last has the key ~ts and scheduled_at ~b",
-            [Count, Queue, barrel_p2p_admin_text:redacted_term(Key), At]
+            [Count, Queue, barrel_p2p_admin_text:key(Key), At]
         ),
         "the log has each time and its cause; if each needs a run, add a job for it with "
         "barrel_p2p_queue:add. This finding ends a day after the last one",
@@ -181,7 +181,11 @@ finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
         #{queue => Queue, reminders => Count, attempts => Attempts}
     ).
 
+%% A job stores its error as text, of which no part is known to be free of data.
+format_error(Text) ->
+    barrel_p2p_redact:choose("an error that barrel_p2p jobs shows", barrel_p2p_text:line(Text)).
+
 format_example(#{key := Key, attempts := Attempts, last_error := Reason}) ->
     io_lib:format("attempt ~b for the key ~ts ended with ~ts", [
-        Attempts, barrel_p2p_admin_text:redacted_term(Key), barrel_p2p_text:line(Reason)
+        Attempts, barrel_p2p_admin_text:key(Key), format_error(Reason)
     ]).

@@ -87,7 +87,7 @@ finding({other, _, Owner, Key}, Seconds, _Subscribers) ->
         reminders_overdue,
         warning,
         io_lib:format("the reminder ~ts has been due for ~b s, and its owner ~ts has not fired it", [
-            barrel_p2p_admin_text:redacted_term(Key), Seconds, barrel_p2p_text:value(Owner)
+            barrel_p2p_admin_text:key(Key), Seconds, barrel_p2p_text:value(Owner)
         ]),
         "call barrel_p2p:subscribe_reminders/0 in a process on that node; if it has a subscriber, run barrel_p2p doctor there",
         #{overdue_s => Seconds, owner => Owner}

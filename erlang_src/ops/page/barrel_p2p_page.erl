@@ -16,7 +16,7 @@
 
 -export_type([access/0, refusal/0]).
 
-%% `details' also shows the keys and errors of the application.
+%% `details' also shows the keys, names and errors of the application.
 -type access() :: summary | details.
 -type mounted_request() :: #{method := binary(), path := binary(), headers := [{binary(), binary()}]}.
 -type mounted_response() :: {100..599, [{string(), iodata()}], iodata() | {frames, Feed :: pid() | none}}.

@@ -9,11 +9,11 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, list/0, describe/1]).
+-export([start_link/0, list/1, stamp/1]).
 %% Callbacks
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--export_type([event/0]).
+-export_type([event/0, stamped/0]).
 
 -type event() :: #{
     id := pos_integer(),
@@ -40,15 +40,15 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Returns the latest events, in no order.
--spec list() -> [event()].
-list() ->
-    lists:map(fun to_event/1, gen_server:call(?MODULE, list, infinity)).
+%% @doc Returns the latest events together with those of services, in no order.
+-spec list(OfServices :: [stamped()]) -> [event()].
+list(OfServices) ->
+    lists:map(fun to_event/1, OfServices ++ gen_server:call(?MODULE, list, infinity)).
 
-%% @doc Converts a message about a service that has just arrived, or `{skipped, services}'.
--spec describe(Message :: term()) -> event().
-describe(Message) ->
-    to_event(stamp(Message)).
+%% @doc Adds an id and the time to a message that has just arrived, or to `{skipped, services}'.
+-spec stamp(Message :: term()) -> stamped().
+stamp(Message) ->
+    {erlang:unique_integer([positive, monotonic]), erlang:system_time(millisecond), Message}.
 
 %%%===================================================================
 %%% Callbacks
@@ -89,9 +89,6 @@ handle_info(Message, State) ->
 
 add(Message, Events) ->
     lists:sublist([stamp(Message) | Events], ?MAX_EVENTS).
-
-stamp(Message) ->
-    {erlang:unique_integer([positive, monotonic]), erlang:system_time(millisecond), Message}.
 
 to_event({Id, Time, Message}) ->
     Fields = to_fields(Message),

@@ -30,7 +30,7 @@
     viewers = #{} :: #{pid() => #viewer{}},
     frames = #{} :: #{access() => binary()},
     %% those of services, the newest first
-    events = [] :: [barrel_p2p_page_events:event()],
+    events = [] :: [barrel_p2p_page_events:stamped()],
     %% empty until the first check has ended
     findings = #{} :: #{access() => barrel_p2p_page_health:findings()},
     %% whether an event or a check arrived after the last build began
@@ -195,16 +195,16 @@ start_build(#state{viewers = Viewers, events = Events, findings = Findings} = St
 
 build_frames(Accesses, ServiceEvents, Findings) ->
     ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
-    IsNewer = fun(#{id := A}, #{id := B}) -> A >= B end,
-    Events = lists:sort(IsNewer, ServiceEvents ++ barrel_p2p_page_events:list()),
-    State = barrel_p2p_page_state:read(),
-    maps:from_list([{Access, encode_frame(Access, State, Events, Findings)} || Access <- Accesses]).
+    maps:from_list([{Access, build_frame(Access, ServiceEvents, Findings)} || Access <- Accesses]).
 
-encode_frame(Access, #{failing := Failing} = State, Events, Findings) ->
-    Frame = State#{
-        access => Access,
-        events => Events,
-        findings => maps:get(Access, Findings, undefined),
-        failing := barrel_p2p_page_jobs:restrict(Failing, Access)
-    },
+build_frame(summary, ServiceEvents, Findings) ->
+    encode_frame(summary, ServiceEvents, Findings);
+build_frame(details, ServiceEvents, Findings) ->
+    barrel_p2p_redact:with_details(fun() -> encode_frame(details, ServiceEvents, Findings) end).
+
+encode_frame(Access, ServiceEvents, Findings) ->
+    IsNewer = fun(#{id := A}, #{id := B}) -> A >= B end,
+    Events = lists:sort(IsNewer, barrel_p2p_page_events:list(ServiceEvents)),
+    State = barrel_p2p_page_state:read(),
+    Frame = State#{access => Access, events => Events, findings => maps:get(Access, Findings, undefined)},
     unicode:characters_to_binary([barrel_p2p_cli_show:json(Frame), "\n"]).

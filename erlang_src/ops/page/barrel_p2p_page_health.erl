@@ -40,8 +40,10 @@ start_link() ->
     end).
 
 repeat_check(Feed) ->
-    {Microseconds, Incidents} = timer:tc(fun barrel_p2p_doctor:local_incidents/0),
-    Feed ! {findings, #{summary => describe(Incidents, summary), details => describe(Incidents, details)}},
+    {Microseconds, Facts} = timer:tc(fun barrel_p2p_doctor:try_local_facts/0),
+    Summary = barrel_p2p_doctor:incidents(Facts),
+    Details = barrel_p2p_redact:with_details(fun() -> barrel_p2p_doctor:incidents(Facts) end),
+    Feed ! {findings, #{summary => describe(Summary, summary), details => describe(Details, details)}},
     timer:sleep(max(?MIN_PAUSE_MS, min(?MAX_PAUSE_MS, ?PAUSE_FACTOR * Microseconds div 1000))),
     repeat_check(Feed).
 
@@ -54,12 +56,14 @@ describe(Incidents, Access) ->
         rows => [row(Incident, Access) || Incident <- lists:sublist(Incidents, ?MAX_ROWS)]
     }.
 
-row(#{level := Level, cause := #{remedy := Remedy, subject := Subject} = Cause, consequences := Others}, Access) ->
+row(#{level := Level, cause := #{subject := Subject} = Cause, consequences := Others}, Access) ->
+    #{what := What, remedy := Remedy} = restrict(Cause, Access),
+    Consequences = [restrict(Finding, Access) || Finding <- lists:sublist(Others, ?MAX_ROWS)],
     #{
         level => Level,
-        what => cut(to_text(Cause, Access)),
+        what => cut(What),
         remedy => cut(Remedy),
-        consequences => [cut(to_text(Finding, Access)) || Finding <- lists:sublist(Others, ?MAX_ROWS)],
+        consequences => [cut(Text) || #{what := Text} <- Consequences],
         table => table(Subject)
     }.
 
@@ -69,45 +73,16 @@ cut(Text) ->
         false -> unicode:characters_to_binary(Text)
     end.
 
-to_text(#{what := What}, details) ->
-    What;
-to_text(#{id := Id, what := What, details := Details}, summary) ->
-    case summarize(Id, Details) of
-        public -> What;
-        {Format, Values} -> [io_lib:format(Format, Values), "; barrel_p2p doctor has the details"]
+restrict(Finding, details) ->
+    Finding;
+restrict(#{id := Id} = Finding, summary) ->
+    case barrel_p2p_page_findings:is_public(Finding) of
+        true ->
+            Finding;
+        false ->
+            Kind = binary:replace(atom_to_binary(Id), <<"_">>, <<" ">>, [global]),
+            Finding#{what := Kind, remedy := <<"barrel_p2p doctor has the cause and the remedy">>}
     end.
-
-%% The texts of these findings can quote keys, exit reasons or configured values.
-summarize(entities_failing, #{count := Count}) ->
-    {"~b keys of entities keep failing on this node", [Count]};
-summarize(entities_stuck, _) ->
-    {"callbacks of entities hold up requests or a move", []};
-summarize(raft_local_failed, #{group := Group}) ->
-    {"the Raft group ~0tp has failed on this node", [Group]};
-summarize(states_lost, #{count := Count}) ->
-    {"~b states were lost in the last hour", [Count]};
-summarize(children_failing, #{count := Count}) ->
-    {"~b children keep failing on this node", [Count]};
-summarize(queue_next_failed, #{queue := Queue, reminders := Count}) ->
-    {"the next function fails for ~b recurring jobs of the queue ~ts", [Count, Queue]};
-summarize(queue_runs_crash, #{queue := Queue, reminders := Count}) ->
-    {"~b runs of the queue ~ts have failed, and are repeated", [Count, Queue]};
-summarize(queue_set_aside, #{queue := Queue, reminders := Count}) ->
-    {"~b runs of the queue ~ts have reached max_attempts, and are set aside", [Count, Queue]};
-summarize(queue_cron_replaced, #{queue := Queue, reminders := Count}) ->
-    {"~b cron jobs of the queue ~ts were replaced by their next time", [Count, Queue]};
-summarize(map_entries_damaged, #{map := Map}) ->
-    {"the disk has damaged entries of the map ~0tp", [Map]};
-summarize(map_removals_missed, #{map := Map}) ->
-    {"a node has returned after the map ~0tp had forgotten removals that it missed", [Map]};
-summarize(queue_job_deaths, #{queue := Queue, reminders := Count}) ->
-    {"~b jobs of the queue ~ts are set aside, because VMs died while they ran", [Count, Queue]};
-summarize(reminders_overdue, #{owner := Owner, overdue_s := Seconds}) ->
-    {"a reminder has been due on ~ts for ~b s", [Owner, Seconds]};
-summarize(configuration_invalid, #{keys := Keys}) ->
-    {"the configuration is invalid: ~0tp", [Keys]};
-summarize(_Id, _Details) ->
-    public.
 
 table(token) -> tokens;
 table(cluster) -> tokens;

@@ -5,7 +5,7 @@
 -module(barrel_p2p_page_jobs).
 
 %% API
--export([read/1, restrict/2]).
+-export([read/1]).
 
 -export_type([jobs/0]).
 
@@ -23,13 +23,6 @@ read(Queues) ->
     Jobs = list(set_aside, SetAside) ++ list(retrying, Retrying),
     #{total => SetAside + Retrying, rows => lists:map(fun to_row/1, Jobs)}.
 
-%% @doc Removes what a viewer with this access may not see.
--spec restrict(jobs(), barrel_p2p_page:access()) -> jobs().
-restrict(Jobs, details) ->
-    Jobs;
-restrict(#{rows := Rows} = Jobs, summary) ->
-    Jobs#{rows := [maps:without([key, error], Row) || Row <- Rows]}.
-
 count(State, Queues) ->
     lists:sum([maps:get(State, Queue) || Queue <- Queues]).
 
@@ -40,15 +33,14 @@ list(State, _Count) -> barrel_p2p_job_list:list(all, State, ?MAX_ROWS).
 to_row(#{queue := Queue, key := Key, state := State, attempts := Attempts} = Job) ->
     Id = barrel_p2p_job_list:to_id(Key),
     Command = ["barrel_p2p jobs retry ", barrel_p2p_admin_text:shell_word(Queue), " ", Id],
-    #{
+    Row = #{
         queue => barrel_p2p_admin_text:short_term(Queue),
         state => State,
         attempts => Attempts,
         next_ms => find_next_time(Job),
-        retry => unicode:characters_to_binary(Command),
-        key => barrel_p2p_admin_text:redacted_term(Key),
-        error => format_error(Job)
-    }.
+        retry => unicode:characters_to_binary(Command)
+    },
+    barrel_p2p_redact:choose(Row, Row#{key => barrel_p2p_admin_text:short_term(Key), error => format_error(Job)}).
 
 find_next_time(#{state := retrying, at := At}) -> At;
 find_next_time(#{state := set_aside}) -> undefined.

@@ -23,7 +23,6 @@ start_link() ->
     barrel_p2p_spawn:linked(fun() -> listen(Feed) end).
 
 listen(Feed) ->
-    ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
     try barrel_p2p:subscribe_services() of
         _ -> start_window(Feed)
     catch
@@ -47,5 +46,5 @@ forward(Feed, Left) ->
     end.
 
 send(Feed, Message) ->
-    Feed ! {event, barrel_p2p_page_events:describe(Message)},
+    Feed ! {event, barrel_p2p_page_events:stamp(Message)},
     ok.

@@ -4,7 +4,8 @@
 %%% @doc Reads what the live page shows. Runs in the caller.
 %%%
 %%% All sources are local, so reading sends nothing to other nodes. Each list has a `total' and a limited number of `rows'.
-%%% The result has no metadata of services, and no keys or values of maps. Only `failing' has data of the application.
+%%% The result has no metadata of services, and no keys or values of maps. Names and the rows of `failing'
+%%% have data of users only inside {@link barrel_p2p_redact:with_details/1}.
 -module(barrel_p2p_page_state).
 
 %% API
@@ -67,7 +68,7 @@ label(Term) ->
 %% @doc Like {@link label/1}, for a name that a user has chosen.
 -spec name(term()) -> binary().
 name(Atom) when is_atom(Atom) -> cut(barrel_p2p_text:name(Atom));
-name(Term) -> label(Term).
+name(Term) -> label(barrel_p2p_redact:term(Term)).
 
 cut(Formatted) ->
     Text = unicode:characters_to_list(Formatted),

@@ -27,7 +27,9 @@ defmodule BarrelP2P.PubSubTest do
         assert_receive :next
       end)
 
-    assert log =~ ~s(dropped a message for the topic "news", because the dispatcher Missing)
+    assert log =~ ~r/dropped a message for the topic .*, because the dispatcher Missing/
+    assert log =~ :barrel_p2p_redact.id("news")
+    refute log =~ "news"
     assert Supervisor.which_children(@supervisor) == receivers
   end
 

@@ -30,15 +30,30 @@ defmodule BarrelP2P.QueueTest do
     end)
   end
 
+  defp set_development do
+    Application.put_env(:barrel_p2p, :mode, :development)
+    on_exit(fn -> Application.delete_env(:barrel_p2p, :mode) end)
+  end
+
   @tag :capture_log
-  test "the logger gets the exception and its stack, as from a task" do
+  test "in development the logger gets the exception and its stack, as from a task" do
+    set_development()
     :ok = :barrel_p2p_queue.add(:accounts, {:match, 1}, @account)
     assert {:ok, [{_, {:failed, text}}]} = :barrel_p2p_queue.run_now(@worker)
     assert text =~ inspect(@account)
     assert_received {:crash, {%MatchError{term: {:error, @account}}, [{__MODULE__, :run, 3, _}]}}
   end
 
-  test "an exception is logged as Elixir prints it" do
+  test "the log has the class and the function of an exception, without its message" do
+    :ok = :barrel_p2p_queue.add(:accounts, :quote, nil)
+    log = capture_log(fn -> :barrel_p2p_queue.run_now(@worker) end)
+    assert log =~ "RuntimeError"
+    assert log =~ "queue_test.exs"
+    refute log =~ "gone"
+  end
+
+  test "in development an exception is logged as Elixir prints it" do
+    set_development()
     :ok = :barrel_p2p_queue.add(:accounts, :quote, nil)
     log = capture_log(fn -> :barrel_p2p_queue.run_now(@worker) end)
     assert log =~ "** (RuntimeError) it’s gone"
@@ -69,7 +84,9 @@ defmodule BarrelP2P.QueueTest do
     assert length(errors) == length(failures)
     {:slow, list_jobs} = :barrel_p2p_admin_commands.run(~c"jobs", [], 1000)
     reminders = :barrel_p2p_admin_commands.run(~c"reminders", [], 1000)
-    findings = :barrel_p2p_doctor_queues.findings(:barrel_p2p_doctor_queues.facts())
+    facts = :barrel_p2p_doctor_queues.facts()
+    evaluate = fn -> :barrel_p2p_doctor_queues.findings(facts) end
+    findings = :barrel_p2p_redact.with_details(evaluate)
 
     for output <- [log, list_jobs.(), reminders, findings, errors] do
       assert :erlang.term_to_binary(output) =~ "Account"

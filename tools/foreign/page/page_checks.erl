@@ -282,4 +282,4 @@ refuse_job(_Key, _Payload, _Job) -> {error, confidential}.
 init(_Key, _Saved) -> {ok, []}.
 
 handle_call(ping, _From, State) -> {reply, ok, State};
-handle_call(crash, _From, _State) -> exit(confidential).
+handle_call(crash, _From, _State) -> exit({refused, <<"confidential">>}).

@@ -133,9 +133,9 @@ defmodule BarrelP2P.EctoStore.Table do
     end
   rescue
     # Ecto raises if the Repo does not run, or if its sandbox has no connection for this process.
-    exception -> {:crashed, Exception.message(exception)}
+    exception -> {:crashed, explain(table, exception)}
   catch
-    :exit, reason -> {:crashed, Exception.format_exit(reason)}
+    :exit, reason -> {:crashed, inspect(:barrel_p2p_redact.term(reason))}
   end
 
   # A stricter isolation level than the default reports a concurrent statement in this way.
@@ -152,7 +152,18 @@ defmodule BarrelP2P.EctoStore.Table do
       "BarrelP2P.EctoStore.Migration.up(), and run it with the prefix of the store"
   end
 
-  defp explain(_table, exception), do: Exception.message(exception)
+  # These texts are logged. The detail of an error of PostgreSQL can quote the row, and other
+  # exceptions can quote the parameters.
+  defp explain(_table, %{postgres: %{pg_code: pg_code, code: code, message: message}}) do
+    "ERROR #{pg_code} (#{code}) #{message}"
+  end
+
+  defp explain(_table, %module{} = exception)
+       when module in [DBConnection.ConnectionError, DBConnection.OwnershipError, RuntimeError] do
+    Exception.message(exception)
+  end
+
+  defp explain(_table, exception), do: inspect(:barrel_p2p_redact.term(exception))
 
   defp now_ms, do: System.monotonic_time(:millisecond)
 end

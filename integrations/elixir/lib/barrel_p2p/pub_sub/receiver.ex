@@ -143,9 +143,12 @@ defmodule BarrelP2P.PubSub.Receiver do
     Phoenix.PubSub.local_broadcast(pubsub, topic, message, dispatcher)
   catch
     kind, reason ->
+      shown_topic = :barrel_p2p_redact.label(topic)
+      failure = :barrel_p2p_redact.term({kind, reason})
+
       Logger.error(
-        "#{inspect(pubsub)} dropped a message for the topic #{inspect(topic)}, because the " <>
-          "dispatcher #{inspect(dispatcher)} failed with #{inspect({kind, reason})}. " <>
+        "#{inspect(pubsub)} dropped a message for the topic #{inspect(shown_topic)}, because the " <>
+          "dispatcher #{inspect(dispatcher)} failed with #{inspect(failure)}. " <>
           "Run the same dispatcher on all nodes."
       )
   end
