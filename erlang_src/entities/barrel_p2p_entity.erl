@@ -38,7 +38,8 @@
 %%% subscriptions here. Unless it sets `trap_exit', the crash of a linked process crashes the entity.</li>
 %%% <li>`handle_call/3' is as in `gen_server', and so are the optional `handle_cast/2', `handle_info/2',
 %%% `handle_continue/2' and `format_status/1'. A reply that you send with `gen_server:reply/2' leaves
-%%% when the running callback has returned and its state is saved.</li>
+%%% when the running callback has returned and its state is saved. Outside `development', a crash report
+%%% has only the kind of the state, the message and the reason, except for those that `format_status/1' changes.</li>
 %%% <li>`dump(State)' is optional, and returns the `Term' to save after each change.</li>
 %%% <li>`merge(Key, TermA, TermB)' is optional. With a map as the store, it makes one `Term' of two that
 %%% were saved apart, before the next request of the key. It may run repeatedly, and in either order. It

@@ -32,10 +32,10 @@
 %%%
 %%% == Failures ==
 %%%
-%%% A failed attempt is logged as a warning, and the last one as an error. The entry has the exception and
-%%% its stack in the metadata `crash_reason', as that of an Elixir `Task' does. An exception of more than
-%%% 128 KiB is replaced by its shortened text. Fields that an Elixir struct hides from `Inspect' are left
-%%% out of the log's text, the stored error and the output of commands.
+%%% A failed attempt is logged as a warning, and the last one as an error. The entry and its metadata
+%%% `crash_reason' have the kind of the error and its stack, and only in `development' the whole exception.
+%%% The job stores the text of the error, without the fields that an Elixir struct hides from `Inspect'. A
+%%% handler of `telemetry' can ask for the exception. One of more than 128 KiB is replaced by its shortened text.
 %%%
 %%% Jobs that have failed before use at most half of a `concurrency' above 1, which leaves room for new jobs.
 %%%

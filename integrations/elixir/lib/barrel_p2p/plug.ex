@@ -11,8 +11,8 @@ defmodule BarrelP2P.Plug do
   The page has no login of its own, so put it behind yours. It only reads, and shows the node that
   has received the request.
 
-  With `details: true`, it also shows the keys and errors of failing jobs and entities. These may
-  be data of your users.
+  With `details: true`, it also shows the keys and errors of failing jobs and entities, and the
+  whole names of services, groups and singletons. These may be data of your users.
   """
 
   # `@behaviour Plug` is left out, because it would need Plug to compile.
