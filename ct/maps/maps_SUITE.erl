@@ -172,7 +172,7 @@ a_late_node_gets_everything(Config) ->
     {ok, _} = call(A, new_map, [m]),
     All = [{{key, N}, N} || N <- lists:seq(1, 3000)],
     cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- All], ok end),
-    ?assertEqual([], call(B, map_to_list, [m])),
+    ?assertEqual({error, no_such_map}, call(B, map_to_list, [m])),
     {ok, _} = call(B, new_map, [m]),
     await_all(B, m, All).
 

@@ -56,6 +56,13 @@ defmodule BarrelP2P.PubSubTest do
     assert Phoenix.PubSub.broadcast(Tree, "news", :hello) == :ok
   end
 
+  test "a broadcast fails in a task, unless a tracker would crash on that" do
+    Application.put_env(:barrel_p2p, :mode, :production)
+    on_exit(fn -> Application.delete_env(:barrel_p2p, :mode) end)
+    assert Phoenix.PubSub.broadcast(Local, "news", :hello) == {:error, :not_distributed}
+    assert Phoenix.PubSub.broadcast(Local, "phx_presence:shard", :heartbeat) == :ok
+  end
+
   test "a stopped adapter returns an error" do
     # A subscriber is linked to the registry.
     Process.flag(:trap_exit, true)
