@@ -20,7 +20,7 @@ suite() ->
     [prove:timetrap(5, 10)].
 
 all() ->
-    [{group, three}, {group, shrinking}].
+    [{group, three}, {group, shrinking}, a_starting_node_adds_a_job_only_when_it_knows_its_cluster].
 
 groups() ->
     [
@@ -175,6 +175,19 @@ the_default_copies_follow_the_voters(Config) ->
     ?assertEqual(ok, Add(A, only_voter)),
     await_equal(Config, A, fun barrel_p2p:members/0, [A]),
     ?assertEqual({error, too_few_nodes}, run(Config, A, fun() -> add(two, #{copies => 2, timeout => 10}) end)).
+
+%% No node has the name of the contact. Only the first node may work without an answer.
+a_starting_node_adds_a_job_only_when_it_knows_its_cluster(Config) ->
+    Options = #{start_app => true, env => [{contact_nodes, ['absent@127.0.0.1']}]},
+    Alone = cluster:start(?config(cluster, Config), alone, Options),
+    Waiting = cluster:start(?config(cluster, Config), waiting, Options#{awaits_contact => true}),
+    Add = fun(Node, Given) -> cluster:run(Node, fun() -> add(early, Given) end) end,
+    ?assertEqual({error, busy}, Add(Waiting, #{timeout => 10})),
+    ?assertEqual(ok, Add(Alone, #{})),
+    cluster:await(Waiting, fun() -> barrel_p2p_lifecycle:silent_contacts() =/= [] end, 60000),
+    ?assertEqual({error, busy}, Add(Waiting, #{timeout => 10})),
+    ?assertEqual(not_found, cluster:call(Waiting, barrel_p2p_reminder, get, [jobs, early])),
+    ?assertEqual({error, {unconfirmed, no_quorum}}, cluster:call(Waiting, barrel_p2p_queue, cancel, [jobs, early])).
 
 a_confirmed_job_outlives_its_node(Config) ->
     [A, _, C] = ?config(nodes, Config),

@@ -35,8 +35,11 @@ works_alone() ->
 %% @doc Whether this node has not found its cluster yet, and does not know that it is alone.
 -spec is_joining() -> boolean().
 is_joining() ->
-    try
-        barrel_p2p_lifecycle:state() =:= joining
+    try barrel_p2p_lifecycle:state() of
+        joining -> true;
+        %% it may work, but still dials its contacts
+        syncing -> barrel_p2p_lifecycle:epoch() =:= waiting;
+        _ -> false
     catch
         %% the application is not running
         error:badarg -> false
