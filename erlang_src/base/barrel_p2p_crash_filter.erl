@@ -21,8 +21,19 @@
 
 %% @doc Adds the filter, unless it exists. It stays after the application has stopped, because entities
 %% and workers under the user's supervisors may crash then.
+%%
+%% Elixir's `Logger' has a filter that turns the reports into text, and the filter that was added last
+%% runs first. The carrier starts before `Logger', so a later call moves this filter ahead of that one.
 -spec install() -> ok.
 install() ->
+    #{filters := Filters} = logger:get_primary_config(),
+    case [Id || {Id, _Filter} <- Filters, Id =:= ?MODULE orelse Id =:= logger_translator] of
+        [?MODULE | _] -> ok;
+        _ -> add_first()
+    end.
+
+add_first() ->
+    _ = logger:remove_primary_filter(?MODULE),
     case logger:add_primary_filter(?MODULE, {fun ?MODULE:filter/2, []}) of
         ok -> ok;
         {error, {already_exist, _}} -> ok

@@ -66,5 +66,16 @@ the_filter_accepts_malformed_reports_test() ->
         erase('$initial_call')
     end.
 
+the_filter_moves_ahead_of_that_of_elixir_test() ->
+    ok = barrel_p2p_crash_filter:install(),
+    ok = logger:add_primary_filter(logger_translator, {fun(_Event, _) -> ignore end, []}),
+    try
+        ok = barrel_p2p_crash_filter:install(),
+        #{filters := Filters} = logger:get_primary_config(),
+        ?assertMatch([{barrel_p2p_crash_filter, _}, {logger_translator, _} | _], Filters)
+    after
+        logger:remove_primary_filter(logger_translator)
+    end.
+
 filter(Message) ->
     barrel_p2p_crash_filter:filter(#{level => error, msg => Message, meta => #{}}, []).
