@@ -12,8 +12,12 @@
 
 -type cause() :: barrel_p2p:loss_cause().
 -type loss() :: barrel_p2p:lost_state().
-%% The function returns `true' if a store has the state.
--type handler() :: {fun((term(), cause(), barrel_p2p_child_kept_state:kept()) -> boolean()), Argument :: term()}.
+%% The function returns `true' if a store has the state, or there is none. In place of a cause it can
+%% get a child that still runs, and would end with this node.
+-type handler() :: {
+    fun((term(), cause() | {running, pid()}, barrel_p2p_child_kept_state:kept()) -> boolean()),
+    Argument :: term()
+}.
 
 %% How long a loss is listed.
 -define(LISTED_MS, 3600000).
@@ -31,11 +35,15 @@ record({ring, Name, _} = Set, Index, Cause) ->
 record(Set, Index, Cause) ->
     record_loss(Set, Index, Cause).
 
-%% @doc Whether a child is a partition of entities whose store has all that it keeps.
+%% @doc Whether a child is a partition of entities that keeps nothing which its store lacks.
 -spec outlasts_stop(barrel_p2p_child_slots:set(), Index :: non_neg_integer()) -> boolean().
 outlasts_stop({ring, Name, _} = Set, Index) ->
     Handler = barrel_p2p_child_slots:get_loss_handler(Name),
-    ask_handler(Handler, barrel_p2p_child_slots:slot(Set, Index), node_stops);
+    Slot = barrel_p2p_child_slots:slot(Set, Index),
+    case barrel_p2p_child_admission:find(Set, Index) of
+        {ok, Gate} -> ask_handler(Handler, Slot, {running, barrel_p2p_child_admission:child(Gate)});
+        _ -> ask_handler(Handler, Slot, node_stops)
+    end;
 outlasts_stop(_Set, _Index) ->
     false.
 

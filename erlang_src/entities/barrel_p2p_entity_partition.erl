@@ -127,6 +127,8 @@ handle_call({entity, Key, Request}, {Process, _} = From, State) ->
         true -> {noreply, apply_event(Key, {request, From, Request}, State)};
         false -> {noreply, State}
     end;
+handle_call(is_empty, _From, #state{keys = Keys, asleep = Asleep} = State) ->
+    {reply, map_size(Keys) + map_size(Asleep) =:= 0, State};
 handle_call(stats, _From, #state{keys = Keys, asleep = Asleep} = State) ->
     Infos = lists:map(fun barrel_p2p_entity_key:info/1, maps:values(Keys)),
     {reply, barrel_p2p_entity_stats:summarize(Infos, map_size(Asleep), blocking_keys(State)), State};

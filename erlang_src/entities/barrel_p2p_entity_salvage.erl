@@ -9,22 +9,31 @@
 -export([handle_loss/3]).
 
 -define(SEND_MS, 60000).
+%% A partition runs no callback of the user. One that is slower than this counts as having states.
+-define(REPLY_MS, 100).
 
-%% @doc Returns whether the store has the states. The states and casts of a partition that has lost to a
-%% rival are sent there.
--spec handle_loss(barrel_p2p_entity_spec:spec(), barrel_p2p_child_losses:cause(), barrel_p2p_child_kept_state:kept()) -> boolean().
+%% @doc Returns whether the store has the states, or there are none. The states and casts of a partition
+%% that has lost to a rival are sent there.
+-spec handle_loss(
+    barrel_p2p_entity_spec:spec(),
+    barrel_p2p_child_losses:cause() | {running, pid()},
+    barrel_p2p_child_kept_state:kept()
+) -> boolean().
+handle_loss(#{store := memory}, {running, Partition}, _Kept) ->
+    Request = gen_server:send_request(Partition, is_empty),
+    gen_server:receive_response(Request, ?REPLY_MS) =:= {reply, true};
+handle_loss(Spec, {running, _Partition}, Kept) ->
+    handle_loss(Spec, node_stops, Kept);
 handle_loss(#{name := Name, store := Store}, rival, Kept) ->
     _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:decode(Kept)) end),
     Store =/= memory;
-handle_loss(#{store := memory}, _Cause, _Kept) ->
-    false;
-handle_loss(_Spec, Cause, Kept) when Cause =:= node_stops; Cause =:= resized ->
+handle_loss(#{store := Store}, Cause, Kept) when Cause =:= node_stops; Cause =:= resized ->
     case barrel_p2p_entity_parcel:decode(Kept) of
         {ok, #{states := States} = Parcel} -> States =:= #{} andalso list_casts(Parcel) =:= [];
-        error -> Kept =:= undefined
+        error -> Store =/= memory andalso Kept =:= undefined
     end;
-handle_loss(_Spec, Cause, _Kept) ->
-    Cause =:= node_gone.
+handle_loss(#{store := Store}, Cause, _Kept) ->
+    Store =/= memory andalso Cause =:= node_gone.
 
 list_casts(#{keys := Keys}) ->
     [{Key, Cast} || {Key, {_Status, Requests}} <- maps:to_list(Keys), {cast, _} = Cast <- Requests].

@@ -40,6 +40,7 @@ entities_test_() ->
         fun the_save_of_a_cast_is_repeated_and_its_callback_is_not/0,
         fun a_hanging_callback_is_reported_and_can_be_deleted/0,
         fun casts_that_end_with_their_node_are_a_loss_also_with_a_store/0,
+        fun a_partition_in_memory_without_a_key_loses_no_state/0,
         fun the_drain_of_a_single_node_lists_a_state_in_memory/0,
         fun the_drain_of_a_single_node_lists_no_state_that_a_store_has/0,
         fun a_hanging_start_or_terminate_is_ended/0,
@@ -358,6 +359,16 @@ casts_that_end_with_their_node_are_a_loss_also_with_a_store() ->
     end,
     ?assertEqual([], Stop([])),
     ?assertMatch([#{cause := node_stops}], Stop([add])).
+
+a_partition_in_memory_without_a_key_loses_no_state() ->
+    start(#{store => memory, partitions => 4}),
+    1 = call(key, add),
+    {ok, #{last_states := Listed}} = barrel_p2p:drain(#{timeout => ?WAIT_MS}),
+    ok = barrel_p2p:undrain(),
+    stop(),
+    [ok = barrel_p2p_child_losses:record({ring, name, 4}, Index, node_stops) || Index <- lists:seq(0, 3)],
+    [#{index := Used}] = barrel_p2p_child_losses:list(),
+    ?assertMatch([#{index := Used}], Listed).
 
 the_drain_of_a_single_node_lists_a_state_in_memory() ->
     ?assertMatch([#{set := {ring, name, _}}], list_last_states(memory)).

@@ -132,6 +132,11 @@ change_each(Change, [Id | Ids], Count) ->
             change_each(Change, Ids, Count);
         not_delayed ->
             {error, "the job has not failed or snoozed; to change its time, add it again"};
+        {error, {unconfirmed, Why}} ->
+            Format =
+                "~b jobs were ~s. The next change is made here, but other nodes have not confirmed it (~ts); "
+                "restore the nodes that barrel_p2p members shows as missing, or forget them",
+            {error, io_lib:format(Format, [Count, Change, barrel_p2p_text:term(Why)])};
         {error, Reason} ->
             Format = "~b jobs were ~s, and the next change failed with ~ts; run barrel_p2p doctor",
             {error, io_lib:format(Format, [Count, Change, barrel_p2p_text:term(Reason)])}
