@@ -52,6 +52,8 @@ unwrap_start(Result) -> Result.
 -spec init(barrel_p2p_entity_options:options()) -> {ok, #state{}} | {stop, term()}.
 init(#{name := Name, store := Store} = Options) ->
     _ = process_flag(trap_exit, true),
+    %% Elixir's `Logger' may have started after the application
+    ok = barrel_p2p_crash_filter:install(),
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     Table = ets:new(?MODULE, [public, {read_concurrency, true}]),
     Shared = #{store => Store, table => Table},
