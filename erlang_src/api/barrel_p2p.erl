@@ -634,7 +634,7 @@ unsubscribe_services(Pid) ->
 %% a holder of the `via' name on any node, and on any error.
 %%
 %% This is not a lock: another node can hold the same name, for example after a netsplit. Subscribers then get a
-%% `service_conflict' event, and the key `name_conflict' decides which process keeps the name.
+%% `service_conflict' event, and the older process keeps the name, unless the key `name_conflict' says otherwise.
 -spec register_name(Name :: term(), pid()) -> yes | no.
 register_name(Name, Pid) ->
     case barrel_p2p_registry:register_name(Name, Pid) of
@@ -769,9 +769,9 @@ lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
 %% `{barrel_p2p_leader, Name, revoked}'. `Fence' is the number of the term. Send it with each write, so that the
 %% receiver can refuse the writes of a former leader.
 %%
-%% Options: `priority' (default 0; the highest wins), and `quorum', the number of nodes that must grant a lease.
-%% Without a quorum, each side of a netsplit elects a leader. See {@link barrel_p2p_leader:lead/2} for the
-%% errors.
+%% Options: `priority' (default 0; the highest wins), and `quorum' (default `majority'), the number of nodes that
+%% must grant a lease. With `none', each side of a netsplit elects a leader. See {@link barrel_p2p_leader:lead/2}
+%% for the wait of this call and its errors.
 %%
 %% To run one process in the cluster, prefer {@link barrel_p2p_singleton}.
 -spec lead(Name :: term(), or_list(barrel_p2p_leader:options())) ->

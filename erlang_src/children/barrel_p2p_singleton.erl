@@ -26,7 +26,7 @@
 %%% ```
 %%% Options = #{name => tickets, start => {tickets, start_link, []}, start_timeout => 10000},
 %%% {ok, _} = supervisor:start_child(MySupervisor, barrel_p2p_singleton:child_spec(Options)),
-%%% 1 = barrel_p2p_singleton:call(tickets, next, 15000).
+%%% 1 = barrel_p2p_singleton:call(tickets, next, 30000).
 %%% '''
 %%%
 %%% The process in your supervisor is a candidate for the name. It starts the child when it is
