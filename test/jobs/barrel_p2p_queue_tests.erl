@@ -17,6 +17,7 @@
 queue_test_() ->
     Cases = [
         fun a_waiting_job_can_be_cancelled_or_replaced/0,
+        fun a_job_in_the_mailbox_of_its_worker_can_be_cancelled/0,
         fun a_cancelled_job_keeps_its_place_until_it_ends/0,
         fun a_replacement_waits_for_the_running_job_of_its_key/0,
         fun every_kind_of_failure_is_logged_and_counted/0,
@@ -66,6 +67,16 @@ a_waiting_job_can_be_cancelled_or_replaced() ->
     ok = barrel_p2p_queue:add(q, replaced, {return, ok}),
     return(First, ok),
     await_counts(#{stored => 0, running => 0, done => 2}),
+    assert_no_start().
+
+a_job_in_the_mailbox_of_its_worker_can_be_cancelled() ->
+    Worker = start_worker(#{}),
+    ok = sys:suspend(Worker),
+    add(cancelled),
+    await_counts(#{running => 1}),
+    ok = barrel_p2p_queue:cancel(q, cancelled),
+    ok = sys:resume(Worker),
+    await_counts(#{stored => 0, running => 0, done => 0}),
     assert_no_start().
 
 a_cancelled_job_keeps_its_place_until_it_ends() ->
