@@ -41,7 +41,7 @@ kinds(orderly) ->
 kinds(single) ->
     faults() ++
         [replaced_kills, cut_off_growth, slow_failover, raft_replace, raft_restore, partial_start] ++
-        [growing_halves, growing_pair, killed_surplus, staggered_power_off, late_removals];
+        [growing_halves, growing_pair, killed_surplus, staggered_power_off, late_removals, paused_leader];
 kinds(overlapping) ->
     faults() ++
         [stop, deploy, wipe, rename, grow, shrink, replace, all_kill, all_power_off, all_stop, all_in_turn] ++
@@ -76,8 +76,8 @@ needs(database_fault_in_cut) ->
     [database_entities, peers];
 needs(busy_sides) ->
     [map_entities, no_merge, peers, volumes];
-needs(busy_minority) ->
-    [singleton, peers];
+needs(Kind) when Kind =:= busy_minority; Kind =:= paused_leader ->
+    [singleton, small, peers];
 needs(Kind) when Kind =:= late_cancel; Kind =:= fault_in_short_jobs ->
     [jobs, peers];
 needs(late_removals) ->
@@ -232,6 +232,13 @@ steps(power_loss, Host, _Cluster) ->
     {[{cut, [Host]}, {power_off, [Host]}], [{heal, []}, {start, [Host]}]};
 steps(pause, Host, _Cluster) ->
     {[{pause, [Host]}], [{resume, [Host]}]};
+%% Any node may lead, so each is paused in turn, with open calls and until its successor runs.
+steps(paused_leader, _Host, Cluster) ->
+    Round = fun(Host) ->
+        Calls = lists:duplicate(3, {burst, [Host]}),
+        [Calls, moment(20), {pause, [Host]}, {wait, [16]}, {resume, [Host]}, {wait, [5]}]
+    end,
+    {lists:map(Round, shuffle(hosts(Cluster))), []};
 steps(failing_host, Host, Cluster) ->
     {Fail, Recover} = steps(pick([cut, cut, deaf, mute, pause, full_disk]), Host, Cluster),
     Work = [{wait, [pick([2, 12, 25])]}, {rush, [Host]}, {wait, [1]}],
@@ -265,12 +272,12 @@ steps(bad_line, Host, _Cluster) ->
 %% The sides take turns, so each has old states, and both add the same to their counters.
 steps(busy_sides, Host, Cluster) ->
     {[{cut, [Host]}, {wait, [12]}, take_turns(Host, Cluster)], [{heal, []}]};
-%% Any node may lead, so each of up to three is cut off in turn. Its call begins shortly before its lease ends.
+%% Any node may lead, so each is cut off in turn. Its call begins shortly before its lease ends.
 steps(busy_minority, _Host, Cluster) ->
     Round = fun(Host) ->
         [{cut, [Host]}, {wait, [pick([2, 4, 6])]}, {busy_singleton, [Host]}, {wait, [14]}]
     end,
-    Rounds = lists:map(Round, sample(3, hosts(Cluster))),
+    Rounds = lists:map(Round, shuffle(hosts(Cluster))),
     {lists:join([{heal, []}, {wait, [10]}], Rounds), [{heal, []}]};
 %% A node cancels jobs that it has missed: while it is silent, or just after that.
 steps(late_cancel, Host, Cluster) ->
