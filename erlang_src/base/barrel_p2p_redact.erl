@@ -15,7 +15,7 @@
 -define(HIDDEN, '...').
 -define(DETAILS, {?MODULE, details}).
 %% The fields of log entries and telemetry events in which the application has chosen the value.
--define(FIELDS, [key, name, queue, entities, ring, replica]).
+-define(FIELDS, [key, name, queue, entities, ring, replica, used_by]).
 %% The longest stack trace of ERTS fits.
 -define(MAX_ITEMS, 64).
 -define(MAX_DEPTH, 10).

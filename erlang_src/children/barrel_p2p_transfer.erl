@@ -129,7 +129,7 @@ await_maps(Node, Mark) ->
         {error, Reason} ->
             barrel_p2p_log:report(warning, "children start without the last map writes of their predecessors", #{
                 peer => Node,
-                reason => Reason,
+                reason => barrel_p2p_redact:term(Reason),
                 remedy => remedy(Reason)
             })
     end.

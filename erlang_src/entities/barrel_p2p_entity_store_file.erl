@@ -77,7 +77,8 @@ refuse(#{name := Name, store := Before}, File) ->
         "with another name; to begin without their states, delete ", File/binary
     >>,
     What = "entities do not start, because their store has changed and their keys would look new",
-    ok = barrel_p2p_log:report(error, What, #{former_name => Name, former_store => Before, remedy => Remedy}),
+    Fields = #{former_name => barrel_p2p_redact:term(Name), former_store => Before, remedy => Remedy},
+    ok = barrel_p2p_log:report(error, What, Fields),
     {error, {store_changed, Before, Remedy}}.
 
 refuse_unread(Cause, File) ->

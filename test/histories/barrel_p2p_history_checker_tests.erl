@@ -49,13 +49,16 @@ an_update_of_the_majority_may_lose_to_a_later_one_of_a_forced_side_test() ->
     ?assertEqual(["map_entities/lost_update"], judge([Two, Force, Adds(170), listed([1])], Lost)).
 
 a_log_entry_replaces_a_listed_loss_only_after_a_week_test() ->
-    Report = log(205, <<"a state of an entity is lost, key: {map_entities,0}">>),
-    Judge = fun(Seconds) ->
+    Judge = fun(Key, Seconds) ->
+        Report = log(205, iolist_to_binary(["a state of an entity is lost, key: ", Key])),
         Skip = {300, 0, {did, skip, [Seconds]}},
         judge([conflict(), Report, Skip], #{lists => [{?CART, [2]}], at => 500 + Seconds})
     end,
-    ?assertEqual(["map_entities/loss_not_reported"], Judge(?WEEK div 2)),
-    ?assertEqual([], Judge(?WEEK)).
+    WithId = fun(Key) -> ["{map_entities,'...'}, key_id: ", barrel_p2p_redact:id(Key)] end,
+    ?assertEqual(["map_entities/loss_not_reported"], Judge(WithId(?CART), ?WEEK div 2)),
+    ?assertEqual(["map_entities/loss_not_reported"], Judge(WithId({map_entities, 1}), ?WEEK)),
+    ?assertEqual([], Judge(WithId(?CART), ?WEEK)),
+    ?assertEqual([], Judge("{map_entities,0}", ?WEEK)).
 
 a_key_that_a_node_must_have_never_looks_new_test() ->
     Events = [add(50, 1, ?CART, 1, []), cut(100, 200)],

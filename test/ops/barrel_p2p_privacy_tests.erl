@@ -84,7 +84,10 @@ jobs_fail() ->
     await_log([["key_id: ", barrel_p2p_redact:id({Way, ?SECRET})] || Way <- Ways]),
     await_log(["{error,{declined,{user,", "reason: {obsolete,{user,", "stacktrace: .*privacy_tests,fail,1"]),
     await(fun() -> lists:member(queue_set_aside, list_findings()) end),
-    IsWhole = fun({_Name, Metadata}) -> is_map_key(error, Metadata) andalso has_secret((map_get(details, Metadata))()) end,
+    IsWhole = fun
+        ({_Name, #{error := _, details := Details}}) -> has_secret(map_get(error, Details()));
+        (_Other) -> false
+    end,
     await(fun() -> length(lists:filter(IsWhole, recorded(telemetry))) =:= 5 end),
     assert_shown([{"jobs", []}, {"reminders", []}, {"doctor", [#{details => true}]}]),
     assert_private([queue_set_aside]),
@@ -107,7 +110,8 @@ reminders_fail() ->
 children_fail() ->
     Singleton = #{name => ?SECRET, start => {?MODULE, fail, [?SECRET]}, quorum => none},
     Ring = #{ring => {ring, ?SECRET}, partitions => 2, start => {?MODULE, fail, [?SECRET]}},
-    Sups = [supervise(barrel_p2p_singleton:child_spec(Singleton)), supervise(barrel_p2p_shard_children:child_spec(Ring))],
+    Specs = [barrel_p2p_singleton:child_spec(Singleton), barrel_p2p_shard_children:child_spec(Ring)],
+    Sups = lists:map(fun supervise/1, Specs),
     await_log(["a child has failed.*singleton {user,", "a child has failed.*of ring {ring,"]),
     await(fun() -> lists:member(children_failing, list_findings()) end),
     assert_shown([{"failing", []}, {"rings", []}]),
@@ -275,7 +279,8 @@ assert_private(ExpectedFindings) ->
     ?assertEqual([], ExpectedFindings -- [Id || #{id := Id} <- Findings]),
     Others = [run_command("metrics", []), read_frame(summary), barrel_p2p_ready:format_reason({failing, [?SECRET]})],
     Texts = format_log(),
-    ?assertEqual([], lists:filter(fun has_secret/1, Findings ++ Others ++ recorded(telemetry) ++ recorded(log) ++ Texts)),
+    Events = recorded(telemetry) ++ recorded(log),
+    ?assertEqual([], lists:filter(fun has_secret/1, Findings ++ Others ++ Events ++ Texts)),
     ?assertEqual(nomatch, re:run(Texts, "FORMATTER CRASH|FORMAT ERROR|REPORT_CB")),
     ?assert(lists:keymember(barrel_p2p_crash_filter, 1, map_get(filters, logger:get_primary_config()))).
 

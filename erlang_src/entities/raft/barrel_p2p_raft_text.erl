@@ -127,7 +127,8 @@ describe({may_be_in_use, Entities, Unreachable}) ->
 describe({no_states, Entities}) ->
     {["the group has no states of ", term(Entities)], "barrel_p2p raft lists the stored entities"};
 describe({entities_renamed, From, To}) ->
-    {["the entities ", term(To), " have no states, and seem to be the former ", term(From)],
+    [New, Former] = lists:map(fun barrel_p2p_redact:to_text/1, [To, From]),
+    {["the entities ", New, " have no states, and seem to be the former ", Former],
         "set the option name to the former name; if they are other entities, run both on this node, "
         "or delete the old states with barrel_p2p raft drop"};
 describe(last_server) ->
