@@ -321,7 +321,8 @@ groups_maps_and_leaders_are_shown(_Port) ->
     {ok, _} = barrel_p2p:new_map(users),
     {ok, _} = barrel_p2p:lead(billing),
     test_groups:await(fun() -> barrel_p2p:is_leader(billing) end),
-    #{groups := Groups, maps := Maps, leaders := Leaders} = barrel_p2p_redact:with_details(fun barrel_p2p_page_state:read/0),
+    #{groups := Groups, maps := Maps, leaders := Leaders} =
+        barrel_p2p_redact:with_details(fun barrel_p2p_page_state:read/0),
     ?assertEqual(#{total => 1, rows => [#{scope => <<"chat">>, name => <<"{room,1}">>, members => 2, local => 2, nodes => 1}]}, Groups),
     ?assertEqual(#{total => 1, rows => [#{name => <<"users">>, entries => 0, persist => false}]}, Maps),
     ?assertEqual(#{total => 1, rows => [#{name => <<"billing">>, node => <<"nonode@nohost">>, candidates => 1}]}, Leaders).

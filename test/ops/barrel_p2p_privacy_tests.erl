@@ -85,7 +85,7 @@ jobs_fail() ->
     await_log(["{error,{declined,{user,", "reason: {obsolete,{user,", "stacktrace: .*privacy_tests,fail,1"]),
     await(fun() -> lists:member(queue_set_aside, list_findings()) end),
     IsWhole = fun
-        ({_Name, #{error := _, details := Details}}) -> has_secret(map_get(error, Details()));
+        ({_Name, #{error := _, details := Details}}) -> has_secret(maps:with([error, stacktrace], Details()));
         (_Other) -> false
     end,
     await(fun() -> length(lists:filter(IsWhole, recorded(telemetry))) =:= 5 end),

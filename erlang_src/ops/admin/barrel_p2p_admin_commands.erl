@@ -232,8 +232,8 @@ table() ->
 %% A listing shows the data of users, which the owner of the node has asked for. Findings and metrics
 %% do not, because they end up in tickets and monitoring.
 -spec run(Name :: string(), [term()], Timeout :: pos_integer()) -> answer().
-run(Name, [], Timeout) when Name =:= "doctor"; Name =:= "metrics" ->
-    dispatch(Name, [], Timeout);
+run(Name, Arguments, Timeout) when Name =:= "doctor", Arguments =/= [#{details => true}]; Name =:= "metrics" ->
+    dispatch(Name, Arguments, Timeout);
 run(Name, Arguments, Timeout) ->
     case barrel_p2p_redact:with_details(fun() -> dispatch(Name, Arguments, Timeout) end) of
         {slow, Work} -> {slow, fun() -> barrel_p2p_redact:with_details(Work) end};

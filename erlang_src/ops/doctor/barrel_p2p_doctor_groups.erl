@@ -76,7 +76,7 @@ hidden(#{hidden := Scopes, max_remote_atoms := Limit}) ->
             warning,
             [
                 "members of groups are not shown here, because they need more new atoms than max_remote_atoms allows: ",
-                lists:join(", ", [[integer_to_list(Count), " of the scope ", barrel_p2p_redact:to_text(Scope)] || {Scope, Count} <- Scopes])
+                lists:join(", ", [[integer_to_list(Count), " of the scope ", barrel_p2p_text:term(Scope)] || {Scope, Count} <- Scopes])
             ],
             io_lib:format(
                 "raise the limit: application:set_env(barrel_p2p, max_remote_atoms, ~b), and in the configuration; the "
