@@ -174,7 +174,8 @@ via_names_work_across_nodes(Config) ->
     %% a behaviour does not start if the name is visible on another node
     Started = cluster:call(B, gen_server, start, [{via, barrel_p2p, {server, 1}}, ?MODULE, [], []]),
     ?assertEqual({error, {already_started, Server}}, Started),
-    %% if a second node has registered at the same moment, each node calls its own process
+    %% with `keep', if a second node has registered at the same moment, each node calls its own process
+    ok = cluster:call(B, application, set_env, [barrel_p2p, name_conflict, keep]),
     {ok, Own} = cluster:call(B, gen_server, start, [?MODULE, [], []]),
     ?assertEqual(no, cluster:call(B, barrel_p2p, register_name, [{server, 1}, Own])),
     ok = cluster:call(B, test_names, register_beside_others, [{server, 1}, Own]),

@@ -1,13 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Kills a process together with those that it has started. The functions run in the caller.
+%%% @doc The processes of a child: the linked descendants of its runner. The functions run in the caller.
 %%%
 %%% A worker that traps exits would outlive its killed supervisor until the end of its callback.
 -module(barrel_p2p_child_processes).
 
 %% API
--export([kill/1, list_started/1]).
+-export([kill/1, list_started/1, is_part_of_child/1]).
 
 %% @doc Kills a process and its linked descendants. A parent goes first, so that it restarts nothing.
 -spec kill(pid()) -> ok.
@@ -22,6 +22,17 @@ list_started(Parent) ->
     case read_info(Parent, links) of
         {links, Links} -> [Pid || Pid <- Links, read_info(Pid, parent) =:= {parent, Parent}];
         undefined -> []
+    end.
+
+%% @doc Whether a local process is the child of a slot, or one of its linked descendants.
+-spec is_part_of_child(pid()) -> boolean().
+is_part_of_child(Pid) ->
+    case {read_info(Pid, parent), read_info(Pid, links)} of
+        {{parent, Parent}, {links, Links}} ->
+            lists:member(Parent, Links) andalso
+                (barrel_p2p_child_context:find([Parent]) =/= error orelse is_part_of_child(Parent));
+        _Exited ->
+            false
     end.
 
 read_info(Pid, Item) when is_pid(Pid), node(Pid) =:= node() -> process_info(Pid, Item);

@@ -104,6 +104,7 @@ is_sole_holder(Node, Slots) when length(Slots) >= 0 ->
 init([]) ->
     ok = barrel_p2p_coordination:add_server(?MODULE),
     ok = barrel_p2p_map:set_write_guard(fun barrel_p2p_child_pause:check_write/0),
+    ok = barrel_p2p_conflict_resolver:set_child_test(fun barrel_p2p_child_processes:is_part_of_child/1),
     Lives = barrel_p2p_child_slots:list_lives(),
     Tenures = maps:from_list([{Slot, barrel_p2p_child_slot_life:tenure(Life)} || {Slot, Life} <- Lives]),
     Entries = barrel_p2p_child_tenure_entries:subscribe(maps:filter(fun(_, Own) -> is_map(Own) end, Tenures)),

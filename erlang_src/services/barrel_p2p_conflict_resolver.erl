@@ -18,7 +18,7 @@
 %% Internal: called from other nodes
 -export([is_current/2, evict/3]).
 %% Internal
--export([create_counters/0, run/3]).
+-export([create_counters/0, set_child_test/1, mode_for/1, run/3]).
 
 -export_type([event/0, outcome/0]).
 
@@ -30,6 +30,7 @@
 -type outcome() :: {evicted, Loser :: holder()} | {kept, Older :: holder()} | outdated | {no_answer, node(), Reason :: term()}.
 
 -define(COUNTERS, {?MODULE, counters}).
+-define(CHILD_TEST, {?MODULE, child_test}).
 -define(COUNTED, [{kept, 1}, {resolved, 2}, {failed, 3}]).
 %% Long enough to open a channel, which `net_setuptime' limits to 7 s by default.
 -define(CALL_MS, 10000).
@@ -101,6 +102,21 @@ create_counters() ->
         _ -> ok
     end.
 
+%% @private Sets the function that says whether a process belongs to a singleton, a ring or entities.
+-spec set_child_test(fun((pid()) -> boolean())) -> ok.
+set_child_test(IsChild) ->
+    persistent_term:put(?CHILD_TEST, IsChild).
+
+%% @private Like {@link mode/0}, for a younger holder on this node. Of two children after a netsplit, one
+%% is stopped anyway. That may be the older one, so an eviction would end both states.
+-spec mode_for(Younger :: pid()) -> keep | oldest | {module(), atom()}.
+mode_for(Younger) ->
+    IsChild = persistent_term:get(?CHILD_TEST, fun(_Pid) -> false end),
+    case not barrel_p2p_config:configured(name_conflict) andalso IsChild(Younger) of
+        true -> keep;
+        false -> mode()
+    end.
+
 %% @private Whether a process of this node is alive and still has this registration. A draining node has
 %% withdrawn its names, so they conflict with none.
 -spec is_current(name(), holder()) -> boolean().
@@ -145,7 +161,7 @@ call(Node, Function, Arguments, Ms) ->
     end.
 
 resolve(Name, {_, OlderPid} = Older, {_, YoungerPid} = Younger) ->
-    Mode = mode(),
+    Mode = mode_for(YoungerPid),
     Report = fun(Decision) ->
         ok = count(Decision),
         log(Decision, #{name => Name, older => node(OlderPid), younger => node(YoungerPid), name_conflict => Mode}),

@@ -28,6 +28,7 @@ conflicts_test_() ->
         {timeout, 60, fun a_node_that_never_answers_is_logged_once/0},
         fun an_eviction_spares_a_newer_registration_and_a_draining_node/0,
         fun the_older_holder_wins_by_default_outside_development/0,
+        {timeout, 60, fun the_processes_of_a_child_keep_their_names_by_default/0},
         {timeout, 60, fun a_loser_that_traps_exits_is_killed_by_default/0},
         fun doctor_reports_only_via_names_with_several_holders/0,
         fun only_a_well_formed_broadcast_becomes_an_event/0
@@ -164,6 +165,17 @@ the_older_holder_wins_by_default_outside_development() ->
     ok = application:unset_env(barrel_p2p, mode),
     ok = application:set_env(barrel_p2p, name_conflict, keep),
     ?assertEqual({keep, keep}, {InDevelopment, barrel_p2p_conflict_resolver:mode()}).
+
+the_processes_of_a_child_keep_their_names_by_default() ->
+    Start = {test_counter, start_link, [fun(_Step, _Id) -> ok end, id]},
+    {ok, Singleton} = barrel_p2p_singleton:start_link(#{name => child, start => Start}),
+    Spawn = fun() -> [self(), spawn_link(timer, sleep, [infinity]), spawn(timer, sleep, [infinity])] end,
+    [Child, _Linked, Unlinked] = Pids = barrel_p2p_singleton:call(child, {run, Spawn}, ?WAIT_MS),
+    ?assertEqual([keep, keep, oldest], lists:map(fun barrel_p2p_conflict_resolver:mode_for/1, Pids)),
+    ok = application:set_env(barrel_p2p, name_conflict, oldest),
+    ?assertEqual(oldest, barrel_p2p_conflict_resolver:mode_for(Child)),
+    true = exit(Unlinked, kill),
+    ok = gen_server:stop(Singleton).
 
 a_loser_that_traps_exits_is_killed_by_default() ->
     {ok, Pid} = gen_event:start({via, barrel_p2p, name}),
