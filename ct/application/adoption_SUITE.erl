@@ -85,7 +85,9 @@ a_release_without_a_name_works_only_after_it_has_joined(Config) ->
     assert_job_results(Task, {error, not_distributed}),
     {ok, _} = cluster:call(Task, net_kernel, start, [[b, shortnames]]),
     await_work(Task),
-    assert_job_results(Task, ok),
+    %% the carriers of the two nodes differ, so they share maps, but a cancel cannot call the other one
+    ?assertEqual(pang, cluster:call(Task, net_adm, ping, [A])),
+    assert_job_results(Task, ok, {error, {unconfirmed, no_quorum}}),
     cluster:await_equal(Task, {barrel_p2p_directory, members, []}, [A], ?WAIT_MS).
 
 a_test_without_a_name_works_alone(Config) ->
@@ -107,8 +109,11 @@ an_eval_without_contacts_refuses_jobs(Config) ->
     assert_job_results(Vm, {error, not_distributed}).
 
 assert_job_results(Vm, Expected) ->
+    assert_job_results(Vm, Expected, Expected).
+
+assert_job_results(Vm, Expected, OfCancel) ->
     ?assertEqual(Expected, cluster:call(Vm, barrel_p2p_queue, add, [mail, ada, receipt])),
-    ?assertEqual(Expected, cluster:call(Vm, barrel_p2p_queue, cancel, [mail, ada])),
+    ?assertEqual(OfCancel, cluster:call(Vm, barrel_p2p_queue, cancel, [mail, ada])),
     ?assertEqual(Expected, cluster:call(Vm, barrel_p2p, remind_after, [ada, 0, receipt])).
 
 %% Any other node would work once its search has ended.
