@@ -10,7 +10,7 @@
 -spec main([file:filename()]) -> ok.
 main(Dirs) ->
     Beams = [filename:join(Dir, File) || Dir <- Dirs, File <- filelib:wildcard("*.beam", Dir)],
-    Applications = filelib:wildcard(filename:join(code:lib_dir(), "{erts,kernel,stdlib,crypto}-*/ebin/*.beam")),
+    Applications = filelib:wildcard(filename:join(code:lib_dir(), "{erts,kernel,stdlib,crypto,compiler}-*/ebin/*.beam")),
     Otp = maps:from_list([{list_to_atom(filename:basename(File, ".beam")), File} || File <- Applications]),
     Names = lists:usort(names([forms(Beam) || Beam <- Beams])),
     lists:foreach(fun(File) -> io:put_chars([File, $\n]) end, lists:sort(add_files(Names, Otp, Names))).
