@@ -5,8 +5,9 @@
 %%% while their nodes are apart, and one stops when these have met.
 %%%
 %%% With a quorum, a singleton runs on no minority beyond its lease, also if it is busy, and has fences that
-%%% grow. It has a second child only around a pause, after which one more call gets the answer of the old
-%%% child. After a force, each of two sides may have such a child and its fences.
+%%% grow. It has a second child only around a pause, after which no caller gets an answer of the old
+%%% child. On the previous release one does. After a force, each of two sides may have such a child and
+%%% its fences.
 -module(check_children).
 
 %% Rule
@@ -97,7 +98,9 @@ judge_overlap(#child{list = {singleton, _}, host = Host} = Child, #child{from = 
     case {IsForced, IsPaused(From) andalso IsPaused(To)} of
         {false, true} ->
             Answers = list_answers(Host, From, Child#child.to, History),
-            verdict({singleton, answers_after_pause}, length(Answers) =< 1, To, Details#{ids => Answers});
+            IsOnceMore = length(Answers) =:= 1 andalso check_timeline:is_released(Host, From, History),
+            IsRight = Answers =:= [] orelse IsOnceMore,
+            verdict({singleton, answers_after_pause}, IsRight, To, Details#{ids => Answers});
         _ ->
             verdict({singleton, two_children}, IsForced, From, Details)
     end;

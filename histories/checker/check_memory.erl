@@ -7,8 +7,8 @@
 %%% <li>The state ends with a node that is killed, or that stops where no other can take it.</li>
 %%% <li>While its node is apart from others, they may use a second state. One of the two is then lost. A
 %%% singleton with a quorum loses its state only on a minority, and then also to an unused one.</li>
-%%% <li>After a pause, a singleton may answer an earlier request from its old state. {@link check_children}
-%%% allows that once.</li>
+%%% <li>After a pause, a singleton of the previous release may answer an earlier request from its old state.
+%%% {@link check_children} allows that once.</li>
 %%% <li>Each loss is reported, unless all nodes were down.</li>
 %%% </ul>
 -module(check_memory).
@@ -86,7 +86,8 @@ step({Ms, #episode{} = Episode, Ids}, Before, History) ->
 
 has_waited_through_pause(#serving{host = Host, ms = Ms}, #request{subject = {singleton, _}} = Request, History) ->
     Pauses = check_timeline:find([pause], [Host], Ms - ?SPREAD_MS, Ms, History),
-    lists:any(fun(#fault{from = From}) -> Request#request.began =< From end, Pauses);
+    check_timeline:is_released(Host, Ms, History) andalso
+        lists:any(fun(#fault{from = From}) -> Request#request.began =< From end, Pauses);
 has_waited_through_pause(_Serving, _Request, _History) ->
     false.
 

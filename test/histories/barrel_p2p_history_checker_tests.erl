@@ -155,20 +155,22 @@ a_singleton_with_a_quorum_loses_its_state_only_on_a_minority_test() ->
     ?assertEqual([], Judge(3)),
     ?assertEqual(["singleton/lost_update"], Judge(1)).
 
-a_paused_singleton_may_serve_only_what_it_had_got_test() ->
+a_paused_singleton_of_the_previous_release_may_serve_only_what_it_had_got_test() ->
     Report = log(110, <<"the state of a child is lost, child: singleton singleton">>),
     Successor = [add(50, 3, ?SINGLETON, 1, []), pause(100, 200, 3), Report, add(150, 1, ?SINGLETON, 2, [])],
-    Judge = fun(Began, End) ->
+    Released = [stop(20, 3), start_released(30, 3)],
+    Judge = fun(Install, Began, End) ->
         Late = [
             {Began, 3, {request, 3, {add, ?SINGLETON}}},
             {200, 3, {served, 3, [1]}},
             {200, 3, {reply, 3, {ok, shop_lists:summarize([3, 1])}}}
         ],
-        judge([Successor, Late], #{lists => [{?SINGLETON, End}]})
+        judge([Install, Successor, Late], #{lists => [{?SINGLETON, End}]})
     end,
-    ?assertEqual([], Judge(99.9, [2])),
-    ?assertEqual(["singleton/lost_update"], Judge(99.9, [3, 1])),
-    ?assertEqual(["singleton/lost_update"], Judge(200, [2])).
+    ?assertEqual([], Judge(Released, 99.9, [2])),
+    ?assertEqual(["singleton/lost_update"], Judge([], 99.9, [2])),
+    ?assertEqual(["singleton/lost_update"], Judge(Released, 99.9, [3, 1])),
+    ?assertEqual(["singleton/lost_update"], Judge(Released, 200, [2])).
 
 a_request_runs_at_most_once_and_not_after_a_refusal_test() ->
     Fail = fun(Reason) -> [cut(100, 200), request(101, 1, 1, {add, ?CART}, {error, Reason})] end,
@@ -459,14 +461,17 @@ a_second_leader_is_excused_by_a_pause_and_not_by_a_cut_test() ->
     ?assertEqual(["singleton/two_children"], judge([cut(100, 200), Children])),
     ?assertEqual(["singleton/fence_fell"], judge([pause(100, 200, 3), Children, Leases])).
 
-a_paused_singleton_answers_only_once_more_test() ->
-    Children = [child(1, 201, 3, ?SINGLETON), child(110, 600, 1, ?SINGLETON)],
+a_paused_singleton_answers_no_more_and_on_the_previous_release_once_test() ->
+    Pause = [pause(100, 200, 3), child(50, 201, 3, ?SINGLETON), child(110, 600, 1, ?SINGLETON)],
     Call = fun(Id, Result) ->
         [{99, 3, {request, Id, {read, ?SINGLETON}}}, {200, 3, {served, Id, []}}, {200, 3, {reply, Id, Result}}]
     end,
-    Judge = fun(Second) -> judge([pause(100, 200, 3), Children, Call(1, {ok, {0, none}}), Call(2, Second)]) end,
-    ?assertEqual([], Judge({error, timeout})),
-    ?assertEqual(["singleton/answers_after_pause"], Judge({ok, {0, none}})).
+    Answer = {ok, {0, none}},
+    Released = [stop(20, 3), start_released(30, 3), Pause],
+    ?assertEqual([], judge([Pause, Call(1, {error, lease_expired})])),
+    ?assertEqual(["singleton/answers_after_pause"], judge([Pause, Call(1, Answer)])),
+    ?assertEqual([], judge([Released, Call(1, Answer)])),
+    ?assertEqual(["singleton/answers_after_pause"], judge([Released, Call(1, Answer), Call(2, Answer)])).
 
 a_busy_singleton_may_answer_late_and_must_still_stop_in_time_test() ->
     Busy = {105, 3, {did, busy_singleton, []}},
