@@ -56,7 +56,7 @@ end_per_suite(_Config) ->
     ok.
 
 start_worker_and_entity() ->
-    {ok, Worker} = barrel_p2p_queue:start_link(#{queue => jobs, run => {barrel_p2p_queue_tests, run}}),
+    {ok, Worker} = barrel_p2p_queue:start_link(#{queue => jobs, run => {barrel_p2p_queue_tests, run}, quorum => none}),
     Carts = #{name => carts, module => test_entity, store => memory, partitions => 1, idle => infinity},
     {ok, Host} = barrel_p2p_entity:start_link(Carts),
     lists:foreach(fun erlang:unlink/1, [Worker, Host]),
