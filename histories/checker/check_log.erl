@@ -71,7 +71,7 @@ causes() ->
         {"[Nn]o space left|enospc|\\{disk,'\\.\\.\\.'\\}", {own, [full_disk]}},
         {"clock .* ahead|a time in the future", {any, [clock]}},
         {"start_error|application_master", {own, [stop, token, no_token, bad_set_up, full_disk]}},
-        {"it has no node_dir", {own, [bad_set_up]}},
+        {"it has no node_dir|exit: .*\\{node_dir,", {own, [bad_set_up]}},
         {"this node has no token with contacts", {own, [no_token]}},
         {"the token (of the node|[0-9a-f]+ of this node) (has ended|has expired|is revoked)", {own, [token]}},
         {"'global' .* failed to connect", {any, [stop, no_token | ?SILENCES]}},
