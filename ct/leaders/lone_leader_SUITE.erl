@@ -3,6 +3,7 @@
 %%%
 %%% @doc Singletons and elections with the default options on a node that is alone, or has begun so.
 -module(lone_leader_SUITE).
+-tier(fast).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
