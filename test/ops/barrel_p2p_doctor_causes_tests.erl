@@ -80,7 +80,7 @@ finding(Id, Details) ->
     barrel_p2p_finding:new(Id, warning, "what", "use --force", Details).
 
 failing_children(Reasons) ->
-    Failing = [#{set => {ring, carts, 8}, index => 0, reason => Reason} || Reason <- Reasons],
+    Failing = [#{set => {ring, carts, 8}, index => 0, reason => Reason, summary => Reason} || Reason <- Reasons],
     Facts = #{other_sizes => [], established_size => 64, rings => [], childless => [], stuck => [], losses => []},
     barrel_p2p_doctor_placement:findings(Facts#{failing => Failing}).
 
