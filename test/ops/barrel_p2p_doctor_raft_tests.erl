@@ -80,8 +80,10 @@ a_failed_local_server_is_reported_once_test() ->
 
 states_without_entities_are_reported_test() ->
     Group = (group([ok]))#{entities := #{carts => 3, {old, 1} => 7}},
-    [#{id := raft_states_unused} = Finding] = findings(Group, #{unused => [{old, 1}]}),
-    assert_text("7 keys.*previous name.*raft drop shop '{old,1}' --force", Finding).
+    Find = fun() -> findings(Group, #{unused => [{old, 1}]}) end,
+    [#{id := raft_states_unused} = Finding] = barrel_p2p_redact:with_details(Find),
+    assert_text("7 keys.*previous name.*raft drop shop '{old,1}' --force", Finding),
+    assert_text("7 keys.*previous name.*raft drop shop NAME --force", hd(Find())).
 
 entities_without_their_group_are_reported_test() ->
     [#{id := raft_not_started} = Finding] = findings(group([ok]), #{users => [{rooms, chat}]}),
