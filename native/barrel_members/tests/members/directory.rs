@@ -4,7 +4,8 @@
 
 use crate::node::{TestNode, claim, direct_claim, events, millis, secs, summary};
 use barrel_members::{
-    Claim, ClaimOutcome, Config, DownReason, Event, Output, RecordError, RecordSummary, Status,
+    Claim, ClaimOutcome, Config, DownReason, Event, MAX_REFUTATION_SEQ, Output, RecordError,
+    RecordSummary, Status,
 };
 
 fn up(member: u32, incarnation: u64) -> Event<u32> {
@@ -272,9 +273,11 @@ fn a_member_with_an_expired_record_becomes_unreachable_and_is_dropped_later() {
         incarnation: 1
     }));
     assert_eq!(node.status(1), None);
-    // The member returns and is sent the `Left` claim.
+    // The member returns and is sent the `Left` claim, which is marked as an expiry.
     node.up(1);
-    assert_eq!(node.outputs(), [direct_claim(claim(1, 0, Status::Left))]);
+    let expiry = claim(1, MAX_REFUTATION_SEQ, Status::Left);
+    assert!(!expiry.is_leave());
+    assert_eq!(node.outputs(), [direct_claim(expiry)]);
 }
 
 #[test]
