@@ -93,7 +93,6 @@ stop(_State) ->
 init({Stores, Servers}) ->
     Singleton = barrel_p2p_singleton:child_spec(#{
         name => singleton,
-        quorum => none,
         start => {compat_counter, start_link, [?SINGLETON_BYTES, singleton]}
     }),
     Ring = barrel_p2p_shard_children:child_spec(#{
