@@ -36,7 +36,8 @@
     keys := #{node() => binary()}
 }.
 
--define(COOKIE, "released_fixture_cookie").
+%% Production refuses the guessable cookie with which the samples were made. No file depends on it.
+-define(COOKIE, "7c1e9b04d5a3f8264e0b9d71a6c35f82").
 
 %%%===================================================================
 %%% Samples
