@@ -125,7 +125,7 @@ an_overdue_reminder_fires_and_fences_grow(Config) ->
 a_recurring_reminder_keeps_its_time_of_day(Config) ->
     Keeper = start_keeper(Config),
     ok = cluster:run(Keeper, fun() ->
-        ok = barrel_p2p:subscribe_reminders(self(), #{queue => mails}),
+        ok = barrel_p2p:subscribe_reminders(self(), #{queue => mails, quorum => none}),
         receive
             {barrel_p2p_reminder, digest, daily, Fence} -> barrel_p2p:ack_reminder(digest, Fence)
         after ?WAIT_MS -> timeout
@@ -151,13 +151,14 @@ stored_entities_are_updated_and_deleted(Config) ->
 
 a_job_that_was_set_aside_is_retried(Config) ->
     Keeper = start_keeper(Config),
-    ok = compat_callbacks:start_worker(Keeper, work, #{}),
+    ok = compat_callbacks:start_worker(Keeper, work, #{quorum => none}),
     SetAside = fun compat_contents:list_set_aside/0,
     cluster:await_equal(Keeper, SetAside, [{{bad, I}, I, 1} || I <- [1, 2, 3]], ?WAIT_MS),
     ok = cluster:call(Keeper, barrel_p2p_reminder, retry, [work, {bad, 2}]),
     cluster:await_equal(Keeper, {barrel_p2p_reminder, get, [work, {bad, 2}]}, not_found, ?WAIT_MS),
     ?assertEqual([{{bad, I}, I, 1} || I <- [1, 3]], cluster:run(Keeper, SetAside)).
 
+%% The keeper runs without its former peer, and so has no majority.
 start_keeper(Config) ->
     compat_sample:start_node(compat_sample:from_group(Config), keeper, #{}).
 

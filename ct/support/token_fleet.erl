@@ -4,7 +4,7 @@
 %%% @doc A test cluster in which each node has its own token file and its own wall clock.
 -module(token_fleet).
 
--export([has_clocks/0, start/2, stop/1, cluster/1, nodes/1, boot/2]).
+-export([has_clocks/0, start/2, stop/1, cluster/1, nodes/1, boot/2, boot/3]).
 -export([give/3, revoke/3, set_clock/3, call/3, await/4, await_state/3, await_whole/2]).
 
 -compile({no_auto_import, [nodes/1]}).
@@ -44,6 +44,10 @@ nodes(Fleet) ->
 
 %% @doc Starts or restarts a node.
 boot(Fleet, Node) ->
+    boot(Fleet, Node, []).
+
+%% @doc The same with further arguments of the VM.
+boot(Fleet, Node, More) ->
     Variables = [
         {"BARREL_P2P_TOKEN_FILE", file(Fleet, Node, ".token")},
         {"FAKETIME_TIMESTAMP_FILE", file(Fleet, Node, ".clock")},
@@ -53,7 +57,7 @@ boot(Fleet, Node) ->
         | [{"LD_PRELOAD", Library} || Library <- faketime()]
     ],
     Args = lists:append([["-env", Name, Value] || {Name, Value} <- Variables]),
-    ?CLUSTER:restart_node(cluster(Fleet), Node, #{args => Args}).
+    ?CLUSTER:restart_node(cluster(Fleet), Node, #{args => Args ++ More}).
 
 %% @doc Gives these nodes one new token, and waits until they use it.
 give(Fleet, Nodes, Request) ->

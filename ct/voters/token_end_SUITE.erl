@@ -199,7 +199,8 @@ a_retired_machine_that_still_runs_delays_no_restart(Config) ->
     revoke(Fleet, Retired, B),
     await_state(Fleet, [Retired], shut_out),
     await(Fleet, [B], fun() -> maps:get(only_in_memory, barrel_p2p_token:status()) end, []),
-    ok = token_fleet:boot(Fleet, B),
+    %% the retired machine is its only contact
+    ok = token_fleet:boot(Fleet, B, ["-barrel_p2p", "min_members", "1"]),
     await_state(Fleet, [B], working).
 
 a_node_that_restarts_with_a_new_token_waits_for_the_others(Config) ->
