@@ -123,6 +123,7 @@ a_netsplit_confirms_changes_only_where_no_former_job_can_begin(Config) ->
     run(Config, C, fun() ->
         ?assertEqual({error, too_few_nodes}, add(refused, #{timeout => 10})),
         ?assertEqual({error, {unconfirmed, no_quorum}}, barrel_p2p_queue:cancel(letters, absent)),
+        ?assertEqual({error, {unconfirmed, no_quorum}}, barrel_p2p_reminder:retry(letters, cancelled)),
         ?assertEqual(ok, barrel_p2p:remind(minority, 0, text, #{queue => letters, copies => 1}))
     end),
     run(Config, B, fun() ->

@@ -289,7 +289,7 @@ list_set_aside(Queue, Max) when is_integer(Max), Max >= 0 ->
 
 %% @doc Forgets the attempts and deaths of a run, so that it is due again if it was delayed or set aside. It keeps
 %% its fence and its recurrence. Waits for the first sync like {@link cancel/1}, and up to 5 s until the
-%% reachable members have the change.
+%% reachable members have the change. They must be the majority, unless the queue has `quorum => none'.
 -spec retry(queue(), Key :: term()) -> ok | not_found | {error, unconfirmed() | option_error() | error()}.
 retry(Queue, Key) ->
     change_queue(Queue, fun() -> remove_attempts({Queue, Key}) end).
@@ -609,7 +609,7 @@ remove_attempts({Queue, Key} = Name) ->
     case find_synced(Name) of
         {ok, Fences, true} ->
             case api_result(barrel_p2p_reminder_store:remove_attempts({Queue, Key, lists:last(Fences)})) of
-                ok -> barrel_p2p_reminder_changes:confirm(barrel_p2p_time:deadline(?COPIES_MS));
+                ok -> barrel_p2p_reminder_changes:confirm_retry(Queue, barrel_p2p_time:deadline(?COPIES_MS));
                 {error, _} = Error -> Error
             end;
         {error, Reason} = Error when Reason =/= too_large ->

@@ -18,7 +18,7 @@
 -module(barrel_p2p_reminder_changes).
 
 %% API
--export([cancel/3, confirm/1]).
+-export([cancel/3, confirm/1, confirm_retry/2]).
 
 -export_type([unconfirmed/0]).
 
@@ -74,6 +74,19 @@ try_confirm(Deadline) ->
         {[], majority} -> {done, ok};
         {[], _HalfOrMinority} -> {done, {error, {unconfirmed, no_quorum}}};
         {Reachable, _} -> {again, {error, {unconfirmed, {no_answer, Reachable}}}}
+    end.
+
+%% @doc Like {@link confirm/1}, but needs no majority if the workers of the queue run its jobs without one.
+-spec confirm_retry(queue(), barrel_p2p_time:deadline()) -> ok | {error, unconfirmed()}.
+confirm_retry(Queue, Deadline) ->
+    case confirm(Deadline) of
+        {error, {unconfirmed, no_quorum}} = Error ->
+            case list_quorums([node() | barrel_p2p_directory:members()], Queue) of
+                [none] -> ok;
+                _NoWorkerOrQuorum -> Error
+            end;
+        Result ->
+            Result
     end.
 
 %%%===================================================================
