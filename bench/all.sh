@@ -52,6 +52,7 @@ bash bench/run.sh || failed=1
 for part in services growth steady leaders moves entities reminders jobs streams; do
     measure bench/apps.sh $part
 done
+measure bench/apps.sh jobs add
 measure bench/apps.sh cluster 10
 measure bench/apps.sh cluster 100
 measure bench/apps.sh cluster 50 --full-mesh --join-only

@@ -11,11 +11,10 @@
 %% On the nodes
 -export([start_contender/2, await_office/1, stop_contender/1, start_child/1]).
 
--type way() :: lead | quorum | singleton | via | global.
+-type way() :: {lead | singleton, Options :: map()} | via | global.
 
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(NODES, 5).
--define(QUORUM, 3).
 -define(EXITS, 21).
 -define(KILLS, 3).
 %% The successors have seen the leaders by then, and a new singleton has ended its delay.
@@ -29,19 +28,20 @@ main() ->
 run() ->
     io:format("Erlang/OTP ~s, ~b nodes~n", [erlang:system_info(otp_release), ?NODES]),
     Mesh = ["-kernel", "connect_all", "true", "prevent_overlapping_partitions", "false"],
+    Own = [
+        {{lead, #{}}, "`lead`"},
+        {{singleton, #{}}, "singleton"},
+        {{lead, #{quorum => none}}, "`lead`, `quorum => none`"},
+        {{singleton, #{quorum => none}}, "singleton, `quorum => none`"},
+        {via, "`via` name"}
+    ],
     #{global := Global, via := Via} =
-        Times = maps:merge(measure([global], #{carrier => inet_tcp, args => Mesh}), measure([lead, quorum, singleton, via], #{})),
+        Times = maps:merge(measure([global], #{carrier => inet_tcp, args => Mesh}), measure([Way || {Way, _} <- Own], #{})),
     barrel_p2p_bench_table:print(
         ["successor after", "an exit, ms", "/ `global`", "/ `via`", "`kill -9`, ms", "/ `global`", "/ `via`"],
         [
             [Label | lists:append([[Us / 1000, Us / G, Us / V] || {Us, G, V} <- lists:zip3(maps:get(Way, Times), Global, Via)])]
-         || {Way, Label} <- [
-                {lead, "`lead`"},
-                {quorum, "`lead`, quorum of 3"},
-                {singleton, "singleton"},
-                {via, "`via` name"},
-                {global, "`global` over `inet_tcp`"}
-            ]
+         || {Way, Label} <- Own ++ [{global, "`global` over `inet_tcp`"}]
         ]
     ).
 
@@ -118,7 +118,10 @@ start_contender(Way, Name) ->
         receive {await_office, From} -> From ! {self(), Since} end,
         receive stop -> ok end,
         %% a singleton ends with its parent, as under a supervisor
-        _ = Way =:= singleton andalso exit(shutdown)
+        case Way of
+            {singleton, _Options} -> exit(shutdown);
+            _ -> ok
+        end
     end).
 
 %% @doc Waits until a contender is in office, and returns since when, in microseconds.
@@ -148,14 +151,10 @@ is_held(global, Name) -> is_pid(global:whereis_name(Name));
 is_held(via, Name) -> is_pid(barrel_p2p:whereis_name(Name));
 is_held(_Way, Name) -> barrel_p2p:leader(Name) =/= {error, no_leader}.
 
-take_office(lead, Name) ->
-    await_election(Name, barrel_p2p:lead(Name, #{quorum => none}));
-take_office(quorum, Name) ->
-    await_election(Name, barrel_p2p:lead(Name, #{quorum => ?QUORUM}));
-take_office(singleton, Name) ->
-    {ok, _} = barrel_p2p_singleton:start_link(#{
-        name => Name, quorum => none, start => {?MODULE, start_child, [self()]}
-    }),
+take_office({lead, Options}, Name) ->
+    await_election(Name, barrel_p2p:lead(Name, Options));
+take_office({singleton, Options}, Name) ->
+    {ok, _} = barrel_p2p_singleton:start_link(Options#{name => Name, start => {?MODULE, start_child, [self()]}}),
     receive {child_started, Since} -> Since end;
 take_office(via, Name) ->
     ok = barrel_p2p:subscribe_services(self(), {name, Name}),

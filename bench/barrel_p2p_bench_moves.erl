@@ -28,8 +28,8 @@ run() ->
     io:format("Erlang/OTP ~s, 3 nodes~n", [erlang:system_info(otp_release)]),
     Headings = ["longest wait of a call in a move", "median, ms", "99th percentile, ms", "target, median"],
     barrel_p2p_bench_table:print(Headings, [
-        measure_waits("singleton", singleton(none)),
-        measure_waits("singleton, quorum of 2", singleton(2)),
+        measure_waits("singleton", singleton(majority)),
+        measure_waits("singleton, `quorum => none`", singleton(none)),
         measure_waits("partition, one of 256", ring(0))
     ]),
     Drains = with_children(ring(?STOP_MS), fun measure_drains/3),
