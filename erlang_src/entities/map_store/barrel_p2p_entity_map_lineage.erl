@@ -125,11 +125,12 @@ ranking_fence(#{fence := Fence}) -> Fence.
 
 %% @doc Returns the winner of a conflict, given the one by rank. A writer that loses its majority
 %% continues under the fence of a minority. Its version must not lose to another minority that has
-%% not read what that majority wrote.
+%% not read what that majority wrote. Only the last majority counts, because a node that was cut off
+%% has written as one until it noticed.
 -spec keep_quorum_writes(ByRank :: version(), Rivals :: [version()], versions()) -> version().
 keep_quorum_writes(ByRank, Rivals, #{outdated := Outdated}) ->
-    Unread = [Old || Old <- Outdated, has_quorum(Old), not names_any(ByRank, [Old])],
-    Successors = [Rival || Old <- Unread, Rival <- Rivals, names_any(Rival, [Old])],
+    Candidates = [ByRank | Rivals],
+    Successors = [Rival || Old <- Outdated, has_quorum(Old), Rival <- Candidates, names_any(Rival, [Old])],
     case {barrel_p2p_entity_map_rank:standing(ranking_fence(ByRank)), Successors} of
         {minority, [OfNewest | _]} -> OfNewest;
         _ -> ByRank

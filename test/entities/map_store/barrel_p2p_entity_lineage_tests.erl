@@ -149,6 +149,17 @@ of_two_minorities_the_one_with_the_last_write_of_a_majority_continues_test() ->
     ?assertEqual({state, other}, Choose(minority, Last)),
     ?assertEqual({state, other}, Choose(majority, Before)).
 
+the_last_write_of_a_cut_off_node_does_not_count_as_that_of_the_later_majority_test() ->
+    [Shared] = write_line([majority]),
+    Unshared = overwrite(Shared, unshared),
+    [Stale, _] = add({state, stale}, minority, [Unshared]),
+    [#{fence := Fence} = Written, _] = add({state, taken_over}, majority, [Shared]),
+    TakenOver = Written#{fence := Fence + (1 bsl 16)},
+    [Continued, _] = add({state, continued}, minority, [TakenOver]),
+    Versions = classify([Continued, TakenOver, Stale, Unshared]),
+    Choose = fun(ByRank) -> barrel_p2p_entity_map_lineage:keep_quorum_writes(ByRank, [Continued, Stale], Versions) end,
+    ?assertEqual([Continued, Continued], lists:map(Choose, [Continued, Stale])).
+
 list_losers(WinnerFirst) ->
     {Mergeable, Others} = barrel_p2p_entity_map_lineage:sort_out_losers(WinnerFirst, classify(WinnerFirst), 0),
     Mergeable ++ Others.
