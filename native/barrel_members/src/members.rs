@@ -65,6 +65,8 @@ pub struct Members<P> {
     pub(crate) learned_at: Duration,
     /// The decaying maximum of the time from a suspicion to its refutation.
     pub(crate) refutation_delay: Duration,
+    /// When that maximum is forgotten.
+    pub(crate) refutation_delay_until: Option<Duration>,
     /// Nodes whose record was refused because of its name.
     pub(crate) contenders: Contenders<P>,
     /// Keys refused in favour of a pinned key, with the incarnation for which that was reported.
@@ -123,6 +125,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             returned_at: None,
             learned_at: Duration::ZERO,
             refutation_delay: Duration::ZERO,
+            refutation_delay_until: None,
             contenders: Contenders::new(),
             clashes: BTreeMap::new(),
             confirm_at: None,
@@ -221,6 +224,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.handle_local_timeout(now);
         self.departed.handle_timeout(now);
         self.early.handle_timeout(now);
+        self.expire_refutation_delay(now);
         if now >= self.grace_until {
             self.confirm_suspicions(now);
             self.expire_probes(now);
@@ -242,6 +246,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let graced = graced.map(|at| at.map(|at| at.max(self.grace_until)));
         let others = [
             self.sweep_at,
+            self.refutation_delay_until,
             self.departed.poll_timeout(),
             self.ages.poll_timeout(),
             self.early.poll_timeout(),

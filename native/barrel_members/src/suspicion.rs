@@ -21,6 +21,10 @@ const HEALING_WAIT: Duration = Duration::from_secs(8);
 /// Lifeguard (Dadgar et al., 2018). Its messages are then slow too, and it may lose some.
 const SLOW_WAITS: u32 = 3;
 
+/// The delay of refutations counts for this long after the last one. A short outage of one line
+/// also makes a refutation late, and must not delay the verdicts of the following weeks.
+const REFUTATION_MEMORY: Duration = Duration::from_secs(60);
+
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Broadcasts a suspicion of a member that is alive, so at most once per refutation number.
     pub(crate) fn suspect(&mut self, now: Duration, member: P) {
@@ -151,5 +155,13 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let since = self.exceptions.since(claim.member).unwrap_or(now);
         let faded = self.refutation_delay - self.refutation_delay / 8;
         self.refutation_delay = faded.max(now.saturating_sub(since));
+        self.refutation_delay_until = Some(now + REFUTATION_MEMORY);
+    }
+
+    pub(crate) fn expire_refutation_delay(&mut self, now: Duration) {
+        if self.refutation_delay_until.is_some_and(|end| now >= end) {
+            self.refutation_delay = Duration::ZERO;
+            self.refutation_delay_until = None;
+        }
     }
 }

@@ -220,6 +220,20 @@ fn slow_refutations_raise_the_suspect_timeout() {
 }
 
 #[test]
+fn one_slow_refutation_raises_the_suspect_timeout_only_for_a_minute() {
+    let mut node = TestNode::with_members(3);
+    let before = node.members.suspect_timeout();
+    node.up(1);
+    node.fail_link(1);
+    node.wait(secs(2));
+    assert!(node.receive_claim(2, claim(1, 1, Status::Alive)).is_new());
+    node.wait(secs(59));
+    assert_eq!(node.members.suspect_timeout(), secs(6));
+    node.wait(secs(1));
+    assert_eq!(node.members.suspect_timeout(), before);
+}
+
+#[test]
 fn a_member_that_returns_from_a_partition_is_shown_again() {
     let mut node = TestNode::with_members(3);
     assert!(
