@@ -140,13 +140,15 @@ write(Spec, Key, Change, #{live := Live, outdated := Outdated} = Versions, Tenur
         end,
     correct_standing(Result, Standing, Spec, Key, Change).
 
-%% A save that has failed may have left its version. The repeated save is the same update.
+%% A save that has failed may have left its version. The repeated save is the same update. An equal state
+%% that continues another version is a different one.
 list_attempts(Spec, Key, #{content := Content, read := Read}, Live) ->
     [
         Version
      || #{fence := Fence, content := Same} = Version <- Live,
         Same =:= Content,
         not barrel_p2p_entity_map_lineage:is_among(Version, Read),
+        barrel_p2p_entity_map_lineage:names_all(Version, [Base || #{fence := F} = Base <- Read, F =/= Fence]),
         barrel_p2p_entity_map_index:is_own(Spec, Key, Fence)
     ].
 
