@@ -15,7 +15,8 @@
 
 %% The network namespace has no other listener.
 -define(PORT, 9101).
--define(HOSTILE, [<<"<script>window.injected=1</script>">>, <<"<img src=x onerror=window.injected=1>">>]).
+%% Of a name, the page shows only the atoms.
+-define(HOSTILE, ['<script>window.injected=1</script>', '<img src=x onerror=window.injected=1>']).
 -define(ENV, [
     {probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {keep_alive_ms, 500}, {idle_timeout_ms, 3000},
     {dist_gc_sweep_period_ms, 1000}, {dist_gc_min_age_ms, 3000}
@@ -43,7 +44,7 @@ main([Program, Address, Results]) ->
         {"a failing job has its attempts and a command, but no key or error", fun shows_failing_job/1},
         {"the link of a paused node shows its silence", fun shows_silence/1},
         {"a killed node stays in the graph, also for a new viewer", fun keeps_killed_node/1},
-        {"the voters appear with the first use of a majority", fun shows_voters/1},
+        {"the voters appear once a majority is in use", fun shows_voters/1},
         {"nothing is wider than a window of 380 pixels", fun fits_narrow_window/1},
         {"the browser loads nothing else, and refuses to parse strings as HTML", fun enforces_policy/1},
         {"a client outside loopback gets the metrics, but not the page", fun refuses_other_addresses/1},
@@ -100,6 +101,7 @@ shows_unready(#{browser := Browser, nodes := [First | _]} = Context) ->
     await(Browser, "document.querySelector('#findings .notice').offsetHeight > 0").
 
 shows_contents(#{browser := Browser, nodes := [First, Second, _, Last]} = Context) ->
+    await(Browser, "voters.hidden"),
     ok = call(Context, Last, ?MODULE, start_service, [greeter]),
     [ok = call(Context, Node, ?MODULE, join_group, [lobby]) || Node <- [First, Second]],
     {ok, _} = call(Context, First, barrel_p2p, new_map, [users]),
@@ -117,9 +119,10 @@ shows_contents(#{browser := Browser, nodes := [First, Second, _, Last]} = Contex
 keeps_text(#{browser := Browser, nodes := [First, Second | _]} = Context) ->
     [ok = call(Context, Second, ?MODULE, start_service, [Name]) || Name <- ?HOSTILE],
     [ok = call(Context, First, ?MODULE, join_group, [Name]) || Name <- ?HOSTILE],
-    [{ok, _} = call(Context, First, barrel_p2p, new_map, [binary_to_atom(Name)]) || Name <- ?HOSTILE],
+    [{ok, _} = call(Context, First, barrel_p2p, new_map, [Name]) || Name <- ?HOSTILE],
     [ok = call(Context, First, ?MODULE, start_entities, [Name]) || Name <- ?HOSTILE],
-    [await(Browser, has_text(Section, Name)) || Section <- [services, groups, maps, leaders, entities, events], Name <- ?HOSTILE],
+    Sections = [services, groups, maps, leaders, entities, events],
+    [await(Browser, has_text(Section, atom_to_list(Name))) || Section <- Sections, Name <- ?HOSTILE],
     ?assertEqual(<<"0,">>, evaluate(Browser, "[document.querySelectorAll('main script, main img').length, window.injected]")).
 
 shows_channels(#{browser := Browser, nodes := [First, Second | _] = Nodes} = Context) ->
@@ -185,15 +188,13 @@ keeps_killed_node(#{browser := Browser, cluster := Cluster, nodes := Nodes}) ->
     await(Browser, [has_text(events, "node04 is down"), " && ", is_unreachable(Victim)]).
 
 shows_voters(#{browser := Browser, nodes := [First, Second | _]} = Context) ->
-    await(Browser, "voters.hidden"),
-    Options = #{name => poller, start => {gen_event, start_link, []}, quorum => majority},
-    Singleton = barrel_p2p_singleton:child_spec(Options),
+    Singleton = barrel_p2p_singleton:child_spec(#{name => poller, start => {gen_event, start_link, []}}),
     {ok, _} = call(Context, First, supervisor, start_child, [kernel_safe_sup, Singleton]),
     await(Browser, ["!voters.hidden && ", has_row(voters, [atom_to_list(Second), ",reachable"])]),
     await(Browser, [has_text('total-voters', "3"), " && ", has_text('total-spare', "1 may still fail")]).
 
 fits_narrow_window(#{browser := Browser, nodes := [First | _]} = Context) ->
-    ok = call(Context, First, ?MODULE, start_service, [binary:copy(<<"w">>, 5000)]),
+    ok = call(Context, First, ?MODULE, start_service, [list_to_atom(lists:duplicate(255, $w))]),
     command(Browser, 'Emulation.setDeviceMetricsOverride', #{width => 380, height => 800, deviceScaleFactor => 1, mobile => false}),
     await(Browser, ["innerWidth === 380 && ", has_text(services, "www")]),
     Wider = "[...document.querySelectorAll('html, section, .scroll')].filter(e => e.scrollWidth > e.clientWidth).length",
