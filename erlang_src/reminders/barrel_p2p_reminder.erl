@@ -220,7 +220,7 @@ get(Queue, Key) ->
 
 %% @doc Cancels the reminder without a queue that has this key. After `ok' no node delivers it any more.
 %%
-%% The call asks all members, and repeats that for 5 s while one of them is silent. The result is
+%% The call asks all members, and repeats that for 10 s while one of them is silent. The result is
 %% `unconfirmed' if a member that has not answered could still deliver the reminder.
 %% During the first sync of this node the call waits at most 15 s, and then returns `{error, busy}'.
 -spec cancel(Key :: term()) -> ok | {error, unconfirmed() | error()}.

@@ -41,8 +41,8 @@
 }).
 
 %% For this long a cancellation asks a silent member again. Until then it has usually answered, left,
-%% or been found dead.
--define(CANCEL_MS, 5000).
+%% or become unreachable, which takes about 8.5 s after the loss of its machine.
+-define(CANCEL_MS, 10000).
 
 %%%===================================================================
 %%% API
