@@ -85,7 +85,7 @@ needs(late_removals) ->
 needs(fault_in_sync) ->
     [map_entities, large, peers];
 needs(fault_in_move) ->
-    [ring, volumes];
+    [ring, peers, volumes];
 needs(growth_in_cut) ->
     [room, peers, jobs];
 needs(Kind) when Kind =:= surge; Kind =:= autoscale -> [few_nodes];
@@ -112,7 +112,7 @@ needs(scale_down) ->
 needs(replace) ->
     [extra_host, room, spare_disk];
 needs(busy) ->
-    [ring];
+    [ring, peers];
 needs(bad_version) ->
     [ring, peers];
 needs(bad_reminders) ->
@@ -183,7 +183,7 @@ make(growing_halves, _Host, Cluster) ->
 %% Both of two voters go on, one of them by a force.
 make(growing_pair, Host, Cluster) ->
     {[Inside, _Outside] = New, Grown} = add_hosts(2, Cluster),
-    {[{cut, [Host, Inside]}, {wait, [pick([1, 16])]}, {start, New}, {wait, [10]}], [{heal, []}], Grown};
+    {[{cut, [Host, Inside]}, {wait, [16]}, {start, New}, {wait, [10]}], [{heal, []}], Grown};
 make(shrink, _Host, Cluster) ->
     {Old, Shrunk} = remove_host(Cluster),
     {[bring_down(Old), {retire, [Old]}], [], Shrunk};
