@@ -76,6 +76,7 @@ for part; do
         # The part has no network, so its package is installed now.
         raft | raft_release)
             bash "$root/tools/with_ra.sh" true || fail "there is no ra for the part $part"
+            [ "$part" != raft ] || bash "$root/tools/release_build.sh" >/dev/null || fail "the previous release does not build"
             [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir)
             ;;
         alerts) command -v promtool >/dev/null || packages+=(prometheus) ;;

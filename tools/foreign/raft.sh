@@ -4,8 +4,9 @@
 # The suites of the tier `ra': the Raft store on real nodes, and the tests of the manual's shop and
 # the stored histories with that store. Each suite is one check.
 
-# common.sh changes HOME, and with it the default of this directory.
+# common.sh changes HOME, and with it the defaults of these directories.
 export BARREL_P2P_OTP_CACHE=${BARREL_P2P_OTP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p}
+export BARREL_P2P_RELEASE_CACHE=${BARREL_P2P_RELEASE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/barrel_p2p/released}
 . "$(dirname -- "$0")/common.sh"
 
 # passed SUITE: reads the report of the run.
