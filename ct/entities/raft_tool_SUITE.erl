@@ -318,7 +318,7 @@ await_findings(Node, Facts, Expected) ->
 
 %% Runs a command exactly as `doctor' prints it.
 follow_remedy(Config, Node, CommandPattern, Expected) ->
-    Findings = tool(Config, Node, ["doctor"], 1, CommandPattern),
+    Findings = tool(Config, Node, ["doctor", "--details"], 1, CommandPattern),
     {match, [Command]} = re:run(Findings, CommandPattern, [{capture, first, list}]),
     shell(Config, Node, Command, 0, Expected).
 
