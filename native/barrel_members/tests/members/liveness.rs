@@ -2,6 +2,8 @@
 
 //! Suspicion, refutation and probing.
 
+use std::time::Duration;
+
 use crate::node::{TestNode, claim, direct_claim, events, millis, secs, summary};
 use barrel_members::{
     Claim, ClaimOutcome, DownReason, Event, MAX_REFUTATION_SEQ, Message, Output, Status, Violation,
@@ -197,14 +199,20 @@ fn a_suspect_that_refutes_in_time_is_not_reported() {
     assert_eq!(events(node.wait(secs(60))), []);
 }
 
-#[test]
-fn slow_refutations_raise_the_suspect_timeout() {
+/// Returns a node whose suspect has refuted after 2 s, and its suspect timeout before that.
+fn node_after_slow_refutation() -> (TestNode, Duration) {
     let mut node = TestNode::with_members(3);
     let before = node.members.suspect_timeout();
     node.up(1);
     node.fail_link(1);
     node.wait(secs(2));
     assert!(node.receive_claim(2, claim(1, 1, Status::Alive)).is_new());
+    (node, before)
+}
+
+#[test]
+fn slow_refutations_raise_the_suspect_timeout() {
+    let (mut node, before) = node_after_slow_refutation();
     assert_eq!(node.members.suspect_timeout(), secs(6));
     for refutation_seq in 1..40 {
         assert!(
@@ -221,12 +229,7 @@ fn slow_refutations_raise_the_suspect_timeout() {
 
 #[test]
 fn one_slow_refutation_raises_the_suspect_timeout_only_for_a_minute() {
-    let mut node = TestNode::with_members(3);
-    let before = node.members.suspect_timeout();
-    node.up(1);
-    node.fail_link(1);
-    node.wait(secs(2));
-    assert!(node.receive_claim(2, claim(1, 1, Status::Alive)).is_new());
+    let (mut node, before) = node_after_slow_refutation();
     node.wait(secs(59));
     assert_eq!(node.members.suspect_timeout(), secs(6));
     node.wait(secs(1));
