@@ -256,7 +256,7 @@ the_states_of_renamed_entities_are_reported(Config) ->
     await_findings(A, [raft_states_unused]),
     %% The tool now prints and reads the syntax of Elixir.
     ok = cluster:call(A, application, load, [{application, elixir, [{vsn, "1.19.0"}]}]),
-    follow_remedy(Config, A, "raft drop .* --force", "dropped +{Old, \"it's\"}\nkeys +1\n"),
+    follow_remedy(Config, A, ["--details"], "raft drop .* --force", "dropped +{Old, \"it's\"}\nkeys +1\n"),
     await_findings(A, []),
     ?assertEqual(#{carts => 20}, map_get(entities, raft_nodes:info(A))).
 
@@ -318,7 +318,10 @@ await_findings(Node, Facts, Expected) ->
 
 %% Runs a command exactly as `doctor' prints it.
 follow_remedy(Config, Node, CommandPattern, Expected) ->
-    Findings = tool(Config, Node, ["doctor", "--details"], 1, CommandPattern),
+    follow_remedy(Config, Node, [], CommandPattern, Expected).
+
+follow_remedy(Config, Node, Options, CommandPattern, Expected) ->
+    Findings = tool(Config, Node, ["doctor" | Options], 1, CommandPattern),
     {match, [Command]} = re:run(Findings, CommandPattern, [{capture, first, list}]),
     shell(Config, Node, Command, 0, Expected).
 

@@ -288,8 +288,12 @@ leaders(_) ->
         {ok, _, _} = call(Module, leader, [job]),
         true = call(Module, is_leader, [job]),
         {ok, _} = call(Module, fence, [job]),
-        %% The list shows the quorum, whose default differs between the releases.
-        _ = [[_] = call(barrel_p2p_leader, list, []) || [job, #{quorum := _}] <- [Arguments]],
+        [_] =
+            case Arguments of
+                [job, #{quorum := _}] -> call(barrel_p2p_leader, list, []);
+                %% not compared, because the list shows the default quorum, which differs between the releases
+                _ -> barrel_p2p_leader:list()
+            end,
         ok = call(Module, resign, [job]),
         {error, no_leader} = call(Module, leader, [none]),
         {error, not_leader} = call(Module, fence, [none])
