@@ -183,7 +183,7 @@ make(growing_halves, _Host, Cluster) ->
 %% Both of two voters go on, one of them by a force.
 make(growing_pair, Host, Cluster) ->
     {[Inside, _Outside] = New, Grown} = add_hosts(2, Cluster),
-    {[{cut, [Host, Inside]}, {wait, [16]}, {start, New}, {wait, [10]}], [{heal, []}], Grown};
+    {[{cut, [Host, Inside]}, {wait, [pick([1, 16])]}, {start, New}, {wait, [10]}], [{heal, []}], Grown};
 make(shrink, _Host, Cluster) ->
     {Old, Shrunk} = remove_host(Cluster),
     {[bring_down(Old), {retire, [Old]}], [], Shrunk};
