@@ -45,6 +45,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if claim.member == self.me {
             return !claim.supersedes(&self.own_claim()) || self.own.will_supersede(claim);
         }
+        if self.supports_deferred(claim) {
+            return false;
+        }
         // Claims for a future incarnation do not supersede claims about the current one, because
         // the record of that incarnation may never arrive.
         let known = self.state(claim.member);
@@ -71,6 +74,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         if claim.member == self.me {
             return self.handle_claim_about_self(now, from, claim);
+        }
+        if self.supports_deferred(&claim) {
+            self.support_deferred(now, claim);
+            return ClaimOutcome::New;
         }
         let known = self.state(claim.member);
         if known.is_none_or(|known| {
@@ -153,7 +160,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.forward_to_subject(claim);
         if claim.status == Status::Suspect || source == ClaimSource::Deferred {
             let end = now + ROUNDING + self.confirmation_delay(now, &claim, source);
-            self.confirm_at = Some(self.confirm_at.map_or(end, |at| at.min(end)));
+            self.confirm_by(end);
         }
     }
 

@@ -11,7 +11,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use crate::members::Members;
-use crate::status::{Claim, Status};
+use crate::status::Claim;
 
 /// With two witnesses, a suspect gets the suspect timeout divided by this.
 const SPEED_UP: u32 = 10;
@@ -49,21 +49,19 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// The time that a suspect has to refute, if two witnesses have shortened it.
-    pub(crate) fn witnessed_delay(&self, now: Duration, suspicion: &Claim<P>) -> Option<Duration> {
-        let evidence = self.closed_ports.get(&suspicion.member)?;
+    pub(crate) fn witnessed_delay(&self, now: Duration, claim: &Claim<P>) -> Option<Duration> {
+        let evidence = self.closed_ports.get(&claim.member)?;
+        let suspicion = claim.into_suspicion();
         let timeout = self.suspect_timeout();
         let is_recent = |at: Option<Duration>| at.is_some_and(|at| now <= at + timeout);
-        (evidence.suspicion == *suspicion && is_recent(evidence.own) && is_recent(evidence.other))
+        (evidence.suspicion == suspicion && is_recent(evidence.own) && is_recent(evidence.other))
             .then(|| (timeout / SPEED_UP).max(self.refutation_delay).min(timeout))
     }
 
     /// The suspicion that holds, or would be raised next, for a member that is up.
     pub fn next_suspicion(&self, member: P) -> Option<Claim<P>> {
         let state = self.state(member).filter(|_| member != self.me)?;
-        (state.status <= Status::Suspect && !self.own.left).then_some(Claim {
-            status: Status::Suspect,
-            ..state
-        })
+        (self.is_up(member) && !self.own.left).then_some(state.into_suspicion())
     }
 
     /// Returns the evidence to add to. There is some only for peers that had a link within the last

@@ -31,6 +31,8 @@ pub(crate) enum ClaimSource {
     /// Another node declared a member unreachable that was not suspected here. The member stays
     /// up for one suspect timeout, so that it can refute.
     Deferred = 8,
+    /// A deferred claim about a member that has been suspected since, here or by another node.
+    Supported = 12,
 }
 
 /// Converts to tenths of a second. That is precise enough for suspicions and makes them expire in
@@ -59,18 +61,23 @@ impl<P: Copy> Exception<P> {
         match self.packed & 12 {
             0 => ClaimSource::Remote,
             4 => ClaimSource::Local,
-            _ => ClaimSource::Deferred,
+            8 => ClaimSource::Deferred,
+            _ => ClaimSource::Supported,
         }
     }
 
     /// Whether this is a suspicion or a deferred `Unreachable` claim.
     fn is_pending(&self) -> bool {
-        self.packed & 3 == 1 || self.source() == ClaimSource::Deferred
+        self.packed & 3 == 1
+            || matches!(
+                self.source(),
+                ClaimSource::Deferred | ClaimSource::Supported
+            )
     }
 
     /// Whether the member is unreachable and that has taken effect.
     fn is_unreachable(&self) -> bool {
-        self.packed & 3 == 2 && self.source() != ClaimSource::Deferred
+        self.packed & 3 == 2 && !self.is_pending()
     }
 
     fn claim(&self) -> Claim<P> {
@@ -126,6 +133,12 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
     pub(crate) fn since(&self, member: P) -> Option<Duration> {
         let found = self.table.get(|other| other.member.cmp(&member));
         found.map(|found| Duration::from_millis(u64::from(found.since) * 100))
+    }
+
+    /// Whether the member has a deferred claim that no suspicion supports yet.
+    pub(crate) fn is_deferred(&self, member: P) -> bool {
+        let found = self.table.get(|other| other.member.cmp(&member));
+        found.is_some_and(|found| found.source() == ClaimSource::Deferred)
     }
 
     /// Stores the claim as the current state of its member.

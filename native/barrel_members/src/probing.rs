@@ -66,7 +66,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     pub(crate) fn can_suspect(&self, member: P) -> bool {
         let state = self.state(member);
         let alive = state.is_some_and(|claim| claim.status == Status::Alive);
-        alive && member != self.me && !self.own.left
+        let is_unsuspected = alive || self.exceptions.is_deferred(member);
+        is_unsuspected && member != self.me && !self.own.left
     }
 
     /// Reports a failed dial to `peer`, whichever component requested it. A failed redial raises

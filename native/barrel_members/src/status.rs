@@ -41,6 +41,14 @@ impl<P> Claim<P> {
         (self.incarnation, left, self.refutation_seq, self.status)
     }
 
+    /// Returns the suspicion with the numbers of this claim.
+    pub(crate) fn into_suspicion(self) -> Self {
+        Self {
+            status: Status::Suspect,
+            ..self
+        }
+    }
+
     /// Returns the `Left` claim for a member whose record has expired. It has the refutation number
     /// that no member uses, so each node to which it is passed distinguishes it from a leave.
     pub(crate) fn into_expiry(self) -> Self {

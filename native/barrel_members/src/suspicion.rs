@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::exceptions::{ClaimSource, Suspicion};
 use crate::members::Members;
+use crate::message::Output;
 use crate::status::{Claim, Status};
 
 /// Suspicion times are rounded down to 100 ms. Adding this keeps a suspicion from ending early.
@@ -28,23 +29,45 @@ const REFUTATION_MEMORY: Duration = Duration::from_secs(60);
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Broadcasts a suspicion of a member that is alive, so at most once per refutation number.
     pub(crate) fn suspect(&mut self, now: Duration, member: P) {
-        let Some(state) = self.state(member) else {
+        let Some(suspicion) = self.next_suspicion(member) else {
             return;
         };
-        if state.status > Status::Suspect || member == self.me || self.own.left {
-            return;
-        }
-        if state.status == Status::Suspect {
-            return self.adopt_suspicion(now, state);
+        if !self.can_suspect(member) {
+            return self.adopt_suspicion(now, suspicion);
         }
         self.stats.suspicions += 1;
-        self.apply_and_broadcast(
-            now,
-            Claim {
-                status: Status::Suspect,
-                ..state
-            },
-        );
+        if self.supports_deferred(&suspicion) {
+            self.support_deferred(now, suspicion);
+            self.push(Output::Broadcast(suspicion));
+        } else {
+            self.apply_and_broadcast(now, suspicion);
+        }
+    }
+
+    /// Whether this is the first suspicion of a member whose claim is deferred. It is news although
+    /// that claim supersedes it, because the claim may be left over from a netsplit.
+    pub(crate) fn supports_deferred(&self, claim: &Claim<P>) -> bool {
+        self.exceptions.is_deferred(claim.member)
+            && self.state(claim.member).map(Claim::into_suspicion) == Some(*claim)
+    }
+
+    /// Lets a deferred claim take effect when this suspicion would be confirmed, if that is sooner.
+    pub(crate) fn support_deferred(&mut self, now: Duration, suspicion: Claim<P>) {
+        let claim = Claim {
+            status: Status::Unreachable,
+            ..suspicion
+        };
+        let delay = self.confirmation_delay(now, &claim, ClaimSource::Supported);
+        let former_delay = self.confirmation_delay(now, &claim, ClaimSource::Deferred);
+        let former_since = self.exceptions.since(claim.member).unwrap_or(now);
+        let since = now.min(former_since + former_delay.saturating_sub(delay));
+        self.exceptions.set(since, claim, ClaimSource::Supported);
+        self.questioned.insert(claim.member);
+        self.confirm_by(now.max(since + ROUNDING + delay));
+    }
+
+    pub(crate) fn confirm_by(&mut self, end: Duration) {
+        self.confirm_at = Some(self.confirm_at.map_or(end, |at| at.min(end)));
     }
 
     /// Makes this node confirm the suspicion of another, as if it had raised it now. The other node
@@ -54,7 +77,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if self.exceptions.suspicions().any(is_remote) {
             self.exceptions.set(now, claim, ClaimSource::Local);
             let end = now + ROUNDING + self.confirmation_delay(now, &claim, ClaimSource::Local);
-            self.confirm_at = Some(self.confirm_at.map_or(end, |at| at.min(end)));
+            self.confirm_by(end);
         }
     }
 
@@ -67,8 +90,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         for suspicion in self.exceptions.suspicions() {
             let delay = self.confirmation_delay(now, &suspicion.claim, suspicion.source);
             let end = suspicion.since + ROUNDING + delay;
-            let is_slow = self.is_answering(&suspicion.claim)
-                && now < suspicion.since + self.config.suspect_max;
+            let is_slow =
+                self.is_answering(&suspicion) && now < suspicion.since + self.config.suspect_max;
             if now >= end && !self.own.left && !is_slow {
                 due.push(suspicion.claim);
             } else {
@@ -94,9 +117,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// Whether a suspect answers this node, so that its refutation is only late.
-    fn is_answering(&self, claim: &Claim<P>) -> bool {
-        claim.status == Status::Suspect
-            && (self.linked.contains(&claim.member) || self.answering.contains(&claim.member))
+    fn is_answering(&self, suspicion: &Suspicion<P>) -> bool {
+        let member = suspicion.claim.member;
+        suspicion.source != ClaimSource::Deferred
+            && (self.linked.contains(&member) || self.answering.contains(&member))
     }
 
     /// Whether an `Unreachable` claim is about a member that is not suspected here.
@@ -127,10 +151,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let extra = match source {
             ClaimSource::Remote => self.config.remote_suspicion_wait,
             ClaimSource::Deferred if self.is_healing(now) => HEALING_WAIT,
-            ClaimSource::Local | ClaimSource::Deferred if now < self.probes.slow_until => {
-                self.suspect_timeout() * SLOW_WAITS
-            }
-            ClaimSource::Local | ClaimSource::Deferred => Duration::ZERO,
+            _ if now < self.probes.slow_until => self.suspect_timeout() * SLOW_WAITS,
+            _ => Duration::ZERO,
         };
         self.suspect_timeout() + extra
     }

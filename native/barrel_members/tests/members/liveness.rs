@@ -619,3 +619,69 @@ fn a_stale_claim_behind_the_renewed_record_waits_for_its_refutation() {
     assert!(node.receive_claim(1, claim(2, 1, Status::Alive)).is_new());
     assert_eq!(events(node.wait(secs(60))), []);
 }
+
+/// Member 1 has just returned from a netsplit, and claims that member 3 is unreachable.
+fn node_with_a_stale_claim() -> TestNode {
+    let mut node = TestNode::with_members(4);
+    assert!(
+        node.receive_claim(2, claim(1, 0, Status::Unreachable))
+            .is_new()
+    );
+    node.wait(secs(60));
+    assert!(node.receive_claim(1, claim(1, 1, Status::Alive)).is_new());
+    assert!(
+        node.receive_claim(1, claim(3, 0, Status::Unreachable))
+            .is_new()
+    );
+    node.outputs();
+    node
+}
+
+#[test]
+fn a_stale_claim_does_not_delay_the_verdict_on_a_failed_link() {
+    let mut node = node_with_a_stale_claim();
+    node.up(3);
+    node.fail_link(3);
+    assert_eq!(node.broadcasts(), [claim(3, 0, Status::Suspect)]);
+    assert_eq!(events(node.wait(secs(3))), []);
+    assert_eq!(events(node.wait(millis(200))), [down(3)]);
+}
+
+#[test]
+fn a_stale_claim_does_not_delay_the_verdict_on_the_suspect_of_another_node() {
+    let mut node = node_with_a_stale_claim();
+    let suspicion = claim(3, 0, Status::Suspect);
+    assert_eq!(node.receive_claim(2, suspicion), ClaimOutcome::New);
+    assert_eq!(node.receive_claim(1, suspicion), ClaimOutcome::Known);
+    assert_eq!(events(node.wait(secs(3))), []);
+    assert_eq!(events(node.wait(millis(200))), [down(3)]);
+}
+
+#[test]
+fn a_suspicion_does_not_delay_a_stale_claim() {
+    let mut node = node_with_a_stale_claim();
+    assert_eq!(events(node.wait(secs(10))), []);
+    assert!(node.receive_claim(2, claim(3, 0, Status::Suspect)).is_new());
+    assert_eq!(events(node.wait(millis(1_200))), [down(3)]);
+}
+
+#[test]
+fn one_refutation_ends_a_stale_claim_and_its_suspicion() {
+    let mut node = node_with_a_stale_claim();
+    assert!(node.receive_claim(2, claim(3, 0, Status::Suspect)).is_new());
+    node.wait(secs(2));
+    assert!(node.receive_claim(2, claim(3, 1, Status::Alive)).is_new());
+    assert_eq!(events(node.wait(secs(60))), []);
+}
+
+#[test]
+fn a_stale_claim_does_not_delay_the_verdict_on_a_closed_port() {
+    let mut node = node_with_a_stale_claim();
+    node.up(3);
+    let suspicion = node.members.handle_closed_port(node.now, 3).unwrap();
+    node.fail_link(3);
+    node.members
+        .handle_closed_port_report(node.now, 2, suspicion);
+    node.members.handle_timeout(node.now);
+    assert_eq!(events(node.wait(millis(500))), [down(3)]);
+}
