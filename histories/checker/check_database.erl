@@ -10,7 +10,7 @@
 -module(check_database).
 
 %% API
--export([is_refused/1, is_overtaken/2, may_lose_cast/3, may_conflict/2]).
+-export([is_refused/1, is_overtaken/2, may_lose_cast/3, may_conflict/2, had_conflict/4]).
 %% Rule
 -export([verdicts/1, probes/0]).
 
@@ -62,6 +62,16 @@ may_lose_cast(_Cast, _OfKey, _History) ->
 may_conflict(Ms, #history{episodes = Episodes} = History) ->
     Since = lists:max([0 | [To || #episode{to = To} <- Episodes, To < Ms - ?REPORTED_MS]]),
     check_timeline:had([cut, pair_cut, pause, skip, token, clock, database_outage], Since, Ms, History).
+
+%% @doc Whether a request that this node has served has failed with `conflict' in a period. The rule
+%% below demands a rival for each.
+-spec had_conflict(history_world:host(), From :: integer(), To :: integer(), check_history:history()) -> boolean().
+had_conflict(Host, From, To, #history{requests = Requests}) ->
+    IsConflict = fun(#request{servings = Servings, ended = Ended} = Request) ->
+        is_refused(Request) andalso From =< Ended andalso Ended =< To andalso
+            lists:keymember(Host, #serving.host, Servings)
+    end,
+    lists:any(IsConflict, Requests).
 
 -spec verdicts(check_history:history()) -> check_history:verdicts().
 verdicts(#history{episodes = Episodes} = History) ->

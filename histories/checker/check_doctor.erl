@@ -86,6 +86,11 @@ classify(children_failing, Text) ->
         {nomatch, _} -> entity_store_fails;
         _ -> map_future_entries
     end;
+classify(entities_failing, Text) ->
+    case re:run(Text, "database_entities .* with {(save|delete)_failed,conflict}") of
+        {match, _} -> entities_in_conflict;
+        nomatch -> entities_failing
+    end;
 classify(Id, _Text) ->
     Id.
 
@@ -117,6 +122,7 @@ causes() ->
         {{lacks, worker}, ?FAILURE_MS, [reminders_stalled, reminders_overdue, entities_stuck]},
         {failed_store, ?FAILURE_MS, [entity_store_fails, entities_failing]},
         {failed_database, ?FAILURE_MS, [entity_store_fails, entities_failing, entities_stuck, moves_stuck]},
+        {database_conflict, ?FAILURE_MS, [entities_in_conflict]},
         {{lacks, servers}, ?STATE_MS, [raft_unavailable]},
         {absent_server, ?STATE_MS, [raft_server_unhealthy, raft_no_spare]},
         {slow_syncs, ?STATE_MS, [raft_slow_disk]},
@@ -175,6 +181,8 @@ holds(failed_store, Host, From, To, History) ->
     holds({lacks, Need}, Host, From, To, History) orelse had([full_disk], From, To, History);
 holds(failed_database, Host, From, To, History) ->
     check_history:has(database_entities, History) andalso holds({lacks, database}, Host, From, To, History);
+holds(database_conflict, Host, From, To, History) ->
+    check_database:had_conflict(Host, From, To, History);
 %% A node whose clock is behind still admits a token that the others refuse.
 holds(disputed_token, _Host, From, To, History) ->
     had([token], From, To, History) andalso had([clock], From, To, History);

@@ -215,6 +215,20 @@ a_conflict_has_a_rival_and_saves_nothing_test() ->
     ?assertEqual(["database_entities/refused_but_saved"], judge([Rival, Refused], #{lists => [{?ROW, [2, 1]}]})),
     ?assertEqual(["database_entities/conflict_without_rival"], judge(Refused)).
 
+doctor_names_a_key_in_conflict_only_on_a_node_that_has_had_one_test() ->
+    Rival = [cut(100, 200), add(150, 1, ?ROW, 1, [])],
+    Refused = [request(160, 3, 2, {add, ?ROW}, {error, {save_failed, conflict}}), {160, 3, {served, 2, []}}],
+    Text = <<"1 keys of the entities database_entities keep failing; the first in call with {save_failed,conflict}">>,
+    Judge = fun(Host, Seconds) ->
+        Doctor = {Seconds, Host, {saw, doctor, Seconds * 1000, {ok, [{entities_failing, Text}]}}},
+        Findings = judge([Rival, Refused, Doctor], #{lists => [{?ROW, [1]}]}),
+        lists:member("doctor_invents/entities_failing", Findings)
+    end,
+    ?assertNot(Judge(3, 170)),
+    ?assert(Judge(1, 170)),
+    ?assert(Judge(3, 155)),
+    ?assert(Judge(3, 300)).
+
 an_order_with_a_conflict_deletes_nothing_test() ->
     Judge = fun(Cause) ->
         Order = [request(160, 3, 2, {order, ?ROW}, {error, {delete_failed, Cause}}), {160, 3, {served, 2, [1]}}],
