@@ -135,9 +135,9 @@ pub enum Offence {
     TooManyPeers,
     /// A TTL above [`crate::MAX_TTL`].
     LongWalk,
-    /// JOINs and high-priority NEIGHBORs above their rate limit.
+    /// JOINs and high-priority NEIGHBORs above their rate limit, which a correct peer can reach.
     UrgentFlood,
-    /// Other messages above their rate limit.
+    /// Other messages, and those refused ones, above their common rate limit.
     Flood,
     /// An impossible id, such as a node that switches a link with itself.
     InvalidId,

@@ -93,13 +93,15 @@ impl<P: Peer> HyParView<P> {
                     ..
                 }
         );
-        if urgent && !self.urgent_limit.try_take(now, from, limit.urgent) {
-            return Err(Offence::UrgentFlood);
+        if urgent && self.urgent_limit.try_take(now, from, limit.urgent) {
+            Ok(())
+        } else if !self.ordinary_limit.try_take(now, from, limit.ordinary) {
+            Err(Offence::Flood)
+        } else if urgent {
+            Err(Offence::UrgentFlood)
+        } else {
+            Ok(())
         }
-        if !urgent && !self.ordinary_limit.try_take(now, from, limit.ordinary) {
-            return Err(Offence::Flood);
-        }
-        Ok(())
     }
 
     /// Sends DISCONNECT to a peer that has, or is about to have, this node as a neighbour.

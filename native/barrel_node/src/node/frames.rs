@@ -2,7 +2,7 @@
 
 //! Dispatches incoming frames, and handles the records that greetings and overlay messages carry.
 
-use barrel_hyparview::{DisconnectReason, Message as Overlay};
+use barrel_hyparview::{DisconnectReason, Message as Overlay, Offence};
 use bytes::Bytes;
 
 use super::Node;
@@ -188,12 +188,11 @@ impl Node {
         );
         if forged {
             self.report_violation(now, peer, Violation::Forged);
-        } else if self
-            .overlay
-            .handle_message(now.mono, peer, link, msg)
-            .is_err()
-        {
-            self.report_violation(now, peer, Violation::Overlay);
+        } else if let Err(error) = self.overlay.handle_message(now.mono, peer, link, msg) {
+            // A correct node exceeds the rate of joins when its user leaves and joins often.
+            if error.offence != Offence::UrgentFlood {
+                self.report_violation(now, peer, Violation::Overlay);
+            }
         } else if is_refused {
             self.on_contact_refused(now, peer);
         }

@@ -119,8 +119,8 @@ fn a_flood_of_grafts_is_limited_and_reported() {
 fn a_flood_of_joins_is_reported_and_evicts_few_neighbours() {
     for frame in [frames::join(&[]), frames::neighbor_high()] {
         let mut attack = Attack::of(4);
-        let sent = attack.send_repeatedly(1000, |_| frame.clone());
-        assert!(sent <= 22, "{sent}");
+        let sent = attack.send_repeatedly(5000, |_| frame.clone());
+        assert!(sent <= 1100, "{sent}");
         assert_eq!(attack.violations(), [Violation::Overlay]);
         let overlay = attack.net.nodes[&attack.honest[0]].overlay();
         assert!(

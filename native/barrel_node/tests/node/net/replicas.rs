@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use barrel_node::{Config, Event, LwwMap, MapConfig, Node, NodeId, Now, Table, Topic, Violation};
+use barrel_node::{Config, Event, LwwMap, MapConfig, Node, NodeId, Now, Table, Topic};
 use bytes::Bytes;
 
 use super::{Net, id_of, key_of};
@@ -214,12 +214,11 @@ impl Replicas {
         running.windows(2).all(|two| state(two[0]) == state(two[1]))
     }
 
-    /// The violations that nodes have reported, except those of the overlay, which limits the rate
-    /// of joins.
+    /// The violations that nodes have reported.
     pub fn violations(&self) -> Vec<&Event> {
         let events = self.net.events.values().flatten();
         events
-            .filter(|event| matches!(event, Event::Misbehaved { what, .. } if *what != Violation::Overlay))
+            .filter(|event| matches!(event, Event::Misbehaved { .. }))
             .collect()
     }
 }
