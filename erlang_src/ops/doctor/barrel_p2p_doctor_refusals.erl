@@ -56,7 +56,7 @@ finding(broadcast) ->
     barrel_p2p_finding:new(
         broadcasts_dropped,
         notice,
-        "this node or a neighbour has missed broadcasts, because a link was too slow or was lost",
+        "broadcasts are overdue on this node or a neighbour, and may be lost, because a link was too slow or has ended",
         "broadcast less, or use a map for data that every node must get",
         #{}
     ).

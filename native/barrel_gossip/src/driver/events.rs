@@ -189,7 +189,8 @@ fn log_refusal(refusal: Refusal) {
         ),
         Refusal::Broadcast => tracing::warn!(
             remedy = "broadcast less, or use a map for data that every node must get",
-            "this node or a neighbour has missed broadcasts, because a link was too slow or was lost"
+            "broadcasts are overdue on this node or a neighbour, and may be lost, because a link \
+             was too slow or has ended"
         ),
     }
 }
