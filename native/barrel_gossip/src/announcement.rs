@@ -8,6 +8,7 @@
 //! - `endpoint:N` is the incarnation of the endpoint, and `at:ADDRESS` an address whose place in the
 //!   list that word has taken.
 //! - `mode:production` and `mode:development` are the mode of the node.
+//! - `log:N` is added by `barrel_node`, whose `rejoin.rs` describes it.
 
 use std::net::SocketAddr;
 use std::str::FromStr;

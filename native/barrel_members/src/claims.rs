@@ -45,6 +45,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if claim.member == self.me {
             return !claim.supersedes(&self.own_claim()) || self.own.will_supersede(claim);
         }
+        if self.has_deferred_departure(claim) {
+            return true;
+        }
         if self.supports_deferred(claim) {
             return false;
         }
@@ -77,6 +80,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         if self.supports_deferred(&claim) {
             self.support_deferred(now, claim);
+            return ClaimOutcome::New;
+        }
+        if self.is_forgotten_elsewhere(now, &claim) {
+            self.defer_departure(now, claim);
             return ClaimOutcome::New;
         }
         let known = self.state(claim.member);
@@ -191,6 +198,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if let Some((lost, of)) = self.partition.record_loss(now, self.up()) {
             self.emit(Event::Partitioned { lost, of });
         }
+        self.finish_departure(now, member);
     }
 
     pub(crate) fn report_up(&mut self, member: P, incarnation: u64) {
@@ -256,6 +264,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     pub(crate) fn remove_member(&mut self, member: P) {
         let summary = self.directory.remove(member);
         self.exceptions.clear(member);
+        self.forgotten.remove(&member);
         self.early.remove(member);
         self.probes.remove(member);
         self.probes.first.remove(&member);

@@ -31,7 +31,8 @@
 //! may raise:
 //!
 //! - The **incarnation** rises when the member starts, or leaves and rejoins. Everything that
-//!   the previous incarnation registered is then deleted.
+//!   the previous incarnation registered is then deleted. It also rises when other nodes have
+//!   forgotten a running member, which stays up on the rest (`forgotten.rs`).
 //! - The **refutation number** (`refutation_seq`) rises when the member refutes a suspicion within
 //!   one incarnation. It plays the role of SWIM's incarnation number. With a single number, a false
 //!   suspicion would delete all registrations of the member.
@@ -112,6 +113,7 @@ mod departed;
 mod directory;
 mod early_claims;
 mod exceptions;
+mod forgotten;
 mod local;
 mod members;
 mod message;

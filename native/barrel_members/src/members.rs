@@ -18,6 +18,7 @@ use crate::departed::Departed;
 use crate::directory::{Directory, Entry};
 use crate::early_claims::EarlyClaims;
 use crate::exceptions::Exceptions;
+use crate::forgotten::Forgotten;
 use crate::local::LocalState;
 use crate::message::{Event, Output, Stats};
 use crate::name_conflicts::Contenders;
@@ -47,6 +48,8 @@ pub struct Members<P> {
     pub(crate) directory: Directory<P>,
     pub(crate) exceptions: Exceptions<P>,
     pub(crate) departed: Departed<P>,
+    /// Deferred departures, at most one for each member.
+    pub(crate) forgotten: BTreeMap<P, Forgotten<P>>,
     pub(crate) ages: Ages<P>,
     pub(crate) early: EarlyClaims<P>,
     pub(crate) senders: Senders<P>,
@@ -113,6 +116,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             directory,
             exceptions: Exceptions::new(),
             departed: Departed::new(),
+            forgotten: BTreeMap::new(),
             ages: Ages::new(config.max_members),
             early: EarlyClaims::new(),
             senders: Senders::new(),
@@ -227,6 +231,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.expire_refutation_delay(now);
         if now >= self.grace_until {
             self.confirm_suspicions(now);
+            self.finish_due_departures(now);
             self.expire_probes(now);
         }
         self.expire_records(now);
@@ -242,7 +247,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if !self.started {
             return Some(Duration::ZERO);
         }
-        let graced = [self.confirm_at, self.probes.expire_at()];
+        let depart_at = self.forgotten.values().map(|one| one.until).min();
+        let graced = [self.confirm_at, depart_at, self.probes.expire_at()];
         let graced = graced.map(|at| at.map(|at| at.max(self.grace_until)));
         let others = [
             self.sweep_at,

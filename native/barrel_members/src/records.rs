@@ -18,6 +18,13 @@ use crate::summary::{MAX_NAME, RecordSummary};
 /// Maximum number of reported name clashes remembered. Beyond it, a clash may be reported twice.
 const MAX_CLASHES: usize = 64;
 
+/// How a new incarnation follows the known one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Succession {
+    Restart,
+    Rejoin,
+}
+
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Handles a verified record of any member, including this node. A record that is already
     /// known is not an error.
@@ -32,9 +39,32 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         member: P,
         summary: impl Into<Arc<RecordSummary>>,
     ) -> Result<(), RecordError<P>> {
+        self.process_record(now, member, summary.into(), Succession::Restart)
+    }
+
+    /// Like [`handle_record`](Self::handle_record), for a record that continues the known
+    /// incarnation. A member that is up stays up, without events.
+    ///
+    /// # Errors
+    /// The record is not accepted and the directory is unchanged.
+    pub fn handle_continuing_record(
+        &mut self,
+        now: Duration,
+        member: P,
+        summary: RecordSummary,
+    ) -> Result<(), RecordError<P>> {
+        self.process_record(now, member, summary.into(), Succession::Rejoin)
+    }
+
+    fn process_record(
+        &mut self,
+        now: Duration,
+        member: P,
+        summary: Arc<RecordSummary>,
+        succession: Succession,
+    ) -> Result<(), RecordError<P>> {
         self.start_timers(now);
-        let summary = summary.into();
-        let result = self.accept_record(now, member, Arc::clone(&summary));
+        let result = self.accept_record(now, member, Arc::clone(&summary), succession);
         if matches!(result, Err(RecordError::NameTaken { .. })) && !self.directory.contains(member)
         {
             self.track_refused(now, member, &summary);
@@ -58,8 +88,11 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// the member is up.
     pub fn forget_unreachable(&mut self, now: Duration, member: P) {
         self.start_timers(now);
-        if !self.is_up(member) && !self.own.left {
-            self.declare_left(now, member);
+        if let Some(state) = self.state(member)
+            && !self.is_up(member)
+            && !self.own.left
+        {
+            self.apply_and_broadcast(now, state.into_forgetting());
         }
         self.debug_check();
     }
@@ -89,6 +122,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         now: Duration,
         member: P,
         summary: Arc<RecordSummary>,
+        succession: Succession,
     ) -> Result<(), RecordError<P>> {
         if summary.name.is_empty() || summary.name.len() > MAX_NAME {
             return Err(RecordError::BadName);
@@ -152,6 +186,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.drop_later(now, member);
         match known.map(|known| known.incarnation) {
             Some(old) if old == incarnation => {}
+            Some(_) if was_up && succession == Succession::Rejoin => {
+                self.handle_rejoin(now, member, incarnation);
+            }
             old => {
                 let sent = age.map(|age| age.claim);
                 self.handle_new_incarnation(now, member, old.filter(|_| was_up), sent);
@@ -243,6 +280,24 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         });
     }
 
+    /// Handles the first record of an incarnation that continues one which is up.
+    fn handle_rejoin(&mut self, now: Duration, member: P, incarnation: u64) {
+        self.clear_incarnation(now, member);
+        let early = self.early.take(member, incarnation);
+        if let Some(claim) = early.filter(|claim| !self.covers(claim)) {
+            self.apply_and_broadcast(now, claim);
+        }
+    }
+
+    /// Drops what concerns the previous incarnation of a member.
+    fn clear_incarnation(&mut self, now: Duration, member: P) {
+        self.probes.pace.restart(now);
+        self.exceptions.clear(member);
+        self.forgotten.remove(&member);
+        self.probes.remove(member);
+        self.departed.remove(member);
+    }
+
     /// Handles the first record of a member's incarnation. `old` is the previous incarnation, if
     /// that was up. `sent` is the claim that came with the record.
     fn handle_new_incarnation(
@@ -253,10 +308,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         sent: Option<Claim<P>>,
     ) {
         self.learned_at = now;
-        self.probes.pace.restart(now);
-        self.exceptions.clear(member);
-        self.probes.remove(member);
-        self.departed.remove(member);
+        self.clear_incarnation(now, member);
         if let Some(incarnation) = old {
             self.emit(Event::NodeDown {
                 member,

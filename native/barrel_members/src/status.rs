@@ -6,6 +6,9 @@
 /// every accepted suspicion can be refuted. At one refutation per second that takes half a year.
 pub const MAX_REFUTATION_SEQ: u32 = (1 << 24) - 1;
 
+/// The refutation number in the `Left` claim about a member that an operator has given up.
+const FORGOTTEN_SEQ: u32 = MAX_REFUTATION_SEQ - 1;
+
 /// The status of a member, in ascending precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
@@ -57,6 +60,20 @@ impl<P> Claim<P> {
             status: Status::Left,
             ..self
         }
+    }
+
+    /// Returns the `Left` claim for a member that an operator gives up. Its refutation number marks it too.
+    pub(crate) fn into_forgetting(self) -> Self {
+        Self {
+            refutation_seq: FORGOTTEN_SEQ,
+            status: Status::Left,
+            ..self
+        }
+    }
+
+    /// Whether the member was given up or its record has expired, so that it may still run.
+    pub(crate) fn is_forgetting(&self) -> bool {
+        self.status == Status::Left && self.refutation_seq >= FORGOTTEN_SEQ
     }
 
     /// Whether the member has left or was forgotten. One whose record has expired may still run.

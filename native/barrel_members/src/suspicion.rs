@@ -16,7 +16,7 @@ pub(crate) const ROUNDING: Duration = Duration::from_millis(100);
 
 /// Added to the wait for a refutation after a partition. Its many claims break up the broadcast tree,
 /// so that each hop to the member and back can take a second.
-const HEALING_WAIT: Duration = Duration::from_secs(8);
+pub(crate) const HEALING_WAIT: Duration = Duration::from_secs(8);
 
 /// Suspect timeouts that are added while the dials of this node are slow, as with the local health of
 /// Lifeguard (Dadgar et al., 2018). Its messages are then slow too, and it may lose some.
@@ -129,12 +129,18 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// refutes immediately, so it is not hidden until it has had time to. This does not apply to
     /// a member that this node has only just learned of.
     pub(crate) fn is_unexpected(&self, now: Duration, was: &Claim<P>, claim: &Claim<P>) -> bool {
-        // A young record alone does not show a new member: a live member renews its record on such a
-        // claim, and that record can arrive first.
-        let record_age = self.known_for(now, claim.member).unwrap_or_default();
+        claim.status == Status::Unreachable
+            && was.status == Status::Alive
+            && self.is_established(now, claim.member)
+    }
+
+    /// Whether this node has not only just learned of the member.
+    pub(crate) fn is_established(&self, now: Duration, member: P) -> bool {
+        // A young record alone does not show a new member: a live member renews its record on a
+        // claim about it, and that record can arrive first.
+        let record_age = self.known_for(now, member).unwrap_or_default();
         let known_for = record_age.max(now.saturating_sub(self.learned_at));
-        let is_established = known_for > self.suspect_timeout() || self.is_healing(now);
-        claim.status == Status::Unreachable && was.status == Status::Alive && is_established
+        known_for > self.suspect_timeout() || self.is_healing(now)
     }
 
     /// Time until a suspicion is confirmed. Nodes that did not raise it wait longer, so that

@@ -80,6 +80,7 @@ mod record;
 mod record_cache;
 mod refusals;
 mod registry_keys;
+mod rejoin;
 mod room;
 mod saved;
 mod stores;

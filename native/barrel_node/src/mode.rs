@@ -9,6 +9,9 @@
 
 use bytes::Bytes;
 
+/// The beginning of the text in the address list of a record that consists of words.
+pub(crate) const REACH: &[u8] = b"reach ";
+
 /// What a node announces in its record, if it has a mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
@@ -45,9 +48,7 @@ pub(crate) fn find_conflict(ours: &[Bytes], theirs: &[Bytes]) -> Option<Mode> {
 }
 
 /// The words of the marker `reach` in the address list of a record.
-fn reach_words(addresses: &[Bytes]) -> impl Iterator<Item = &[u8]> {
-    let markers = addresses
-        .iter()
-        .filter_map(|text| text.strip_prefix(b"reach "));
+pub(crate) fn reach_words(addresses: &[Bytes]) -> impl Iterator<Item = &[u8]> {
+    let markers = addresses.iter().filter_map(|text| text.strip_prefix(REACH));
     markers.flat_map(|words| words.split(|byte| *byte == b' '))
 }

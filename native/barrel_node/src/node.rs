@@ -482,7 +482,11 @@ impl Node {
         let seq = self.record.claims().seq + 1;
         self.identity.incarnation = self.members.incarnation();
         let ttl = self.members.record_ttl();
-        self.record = sign(&self.identity, seq, ttl, &self.config, &*self.keys);
+        let mut identity = self.identity.clone();
+        if let Some(first) = self.stores.continued_from {
+            crate::rejoin::announce_log(&mut identity.addresses, first);
+        }
+        self.record = sign(&identity, seq, ttl, &self.config, &*self.keys);
         let stamp = self.clock.now(now.wall_ms);
         self.stores.publish(&self.record, stamp);
         self.commit(now);

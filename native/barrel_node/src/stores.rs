@@ -25,8 +25,8 @@ use crate::config::Config;
 use crate::keys::Keys;
 use crate::record::Record;
 use crate::topic::{MessageId, Topic};
-use crate::wire::Piece;
-use crate::{NodeId, Now};
+use crate::wire::{Piece, RecordClaims};
+use crate::{NodeId, Now, rejoin};
 
 pub(crate) use output::StoreOutput;
 pub use pool::Pool;
@@ -67,6 +67,10 @@ pub(crate) struct Stores {
     ended_vms: Vec<presence::EndedVm>,
     /// Another start of this node may have written under its current incarnation.
     pub(crate) may_be_reused: bool,
+    /// Other nodes have forgotten the current incarnation.
+    pub(crate) is_forgotten: bool,
+    /// The first incarnation of this node's log in the registry, if a later one continues it.
+    pub(crate) continued_from: Option<u64>,
     /// Only in simulations: shares equal entries between nodes.
     pub(crate) pool: Option<Arc<Pool>>,
 }
@@ -127,6 +131,8 @@ impl Stores {
             first_incarnation: config.first_incarnation.unwrap_or(incarnation),
             ended_vms: Vec::new(),
             may_be_reused: false,
+            is_forgotten: false,
+            continued_from: None,
             pool: None,
         }
     }
@@ -380,13 +386,15 @@ impl Stores {
     }
 
     /// Starts a new incarnation of a member. Drops the services of earlier incarnations, even if
-    /// the new one registers none.
-    pub(crate) fn begin(&mut self, now: Now, member: NodeId, incarnation: u64) {
-        if self
-            .registry
-            .context(member)
-            .is_some_and(|(known, _)| known < incarnation)
-        {
+    /// the new one registers none, unless it continues their log.
+    pub(crate) fn begin(&mut self, now: Now, member: NodeId, record: &RecordClaims) {
+        let incarnation = record.incarnation;
+        let Some((known, _)) = self.registry.context(member) else {
+            return;
+        };
+        if rejoin::continues(&record.addresses, known) {
+            self.registry.continue_log(member, incarnation);
+        } else if known < incarnation {
             self.end_presence(now, member, incarnation);
             // Cannot fail for an incarnation that has a record.
             let _ = self.registry.start_incarnation(member, incarnation);
@@ -420,7 +428,14 @@ impl Stores {
         if let Some(directory) = &mut self.directory {
             directory.restart(incarnation);
         }
-        self.registry.restart(incarnation);
+        if std::mem::take(&mut self.is_forgotten) && !may_be_reused {
+            self.continued_from
+                .get_or_insert(self.registry.incarnation());
+            self.registry.rejoin(incarnation);
+        } else {
+            self.continued_from = None;
+            self.registry.restart(incarnation);
+        }
         for map in self.maps.values_mut() {
             if may_be_reused {
                 map.reincarnate(incarnation);

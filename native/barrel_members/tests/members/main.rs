@@ -4,6 +4,7 @@
 
 mod closed_ports;
 mod directory;
+mod forgotten;
 mod hostile;
 mod large;
 mod liveness;

@@ -3,7 +3,9 @@
 //! Conflicts between two keys with the same name.
 
 use crate::node::{TestNode, claim, direct_claim, events, secs, summary};
-use barrel_members::{Claim, Event, Output, RecordError, RecordSummary, Status};
+use barrel_members::{
+    Claim, Event, MAX_REFUTATION_SEQ, Output, RecordError, RecordSummary, Status,
+};
 
 /// The name of member 1 is claimed by node 9, whose incarnation is 5.
 fn contested(members: u32) -> TestNode {
@@ -228,12 +230,12 @@ fn a_member_is_forgotten_when_it_is_unreachable_and_not_before() {
         member: 1,
         incarnation: 1,
     };
-    let left = Output::Broadcast(claim(1, 0, Status::Left));
+    let left = Output::Broadcast(claim(1, MAX_REFUTATION_SEQ - 1, Status::Left));
     assert_eq!(node.outputs(), [depart, left]);
     assert_eq!(node.status(1), None);
     // The member was only partitioned, and returns with a new incarnation.
     node.up(1);
-    assert_eq!(node.outputs(), [direct_claim(claim(1, 0, Status::Left))]);
+    assert_eq!(node.outputs(), [direct_claim(claim(1, MAX_REFUTATION_SEQ - 1, Status::Left))]);
     assert_eq!(
         node.members.handle_record(node.now, 1, summary("n1", 2, 1)),
         Ok(())

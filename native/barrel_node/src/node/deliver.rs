@@ -279,6 +279,9 @@ impl Node {
         let is_new = known
             .as_ref()
             .is_none_or(|known| known.incarnation < incarnation);
+        let is_rejoin = known.as_ref().is_some_and(|known| {
+            is_new && crate::rejoin::continues(&claims.addresses, known.incarnation)
+        });
         let former_name = known.as_ref().map(|known| known.name.clone());
         let is_newer = known.is_some_and(|known| {
             known.incarnation == record_summary.incarnation
@@ -290,19 +293,24 @@ impl Node {
         }
         self.recheck_holder(now, &name, id);
         self.members.check_keys(self.keys.are_checked());
-        let accepted = self.members.handle_record(now.mono, id, record_summary);
+        let accepted = if is_rejoin {
+            self.members
+                .handle_continuing_record(now.mono, id, record_summary)
+        } else {
+            self.members.handle_record(now.mono, id, record_summary)
+        };
         let former_name = former_name.filter(|former| self.members.by_name(former).is_none());
         if let Some(name) = former_name.clone() {
             self.emit(Event::Member { node: id, name });
         }
         match accepted {
             Ok(()) => {
-                if is_newer || is_new && !self.members.is_up(id) {
-                    // A new incarnation that is up is reported with `NodeUp` instead.
+                if is_newer || is_rejoin || is_new && !self.members.is_up(id) {
+                    // Another new incarnation that is up is reported with `NodeUp` instead.
                     self.emit(Event::Member { node: id, name });
                 }
                 self.newcomers.add(now.mono, id);
-                self.stores.begin(now, id, incarnation);
+                self.stores.begin(now, id, &claims);
             }
             // A member has this name, so the services of this node must stay hidden.
             Err(barrel_members::RecordError::NameTaken { .. })

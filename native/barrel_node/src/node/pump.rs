@@ -143,7 +143,7 @@ impl Node {
             }
             TreeOutput::Event(TreeEvent::Lost { id, .. }) => {
                 self.emit(Event::Lost(id));
-                if id.topic.is_broadcast() {
+                if id.topic.is_broadcast() && !self.members.has_left() {
                     self.report_refusal(now, Refusal::Broadcast);
                 }
                 if self.stores.maps.contains_key(&id.topic) {
@@ -293,6 +293,7 @@ impl Node {
             }
             MembersEvent::TakenForLeft => {
                 self.suspect_reused_incarnation();
+                self.stores.is_forgotten = true;
                 self.emit(Event::TakenForLeft);
             }
             // The violation is reported where the peer's claims are refused.

@@ -28,6 +28,7 @@ mod net;
 mod older;
 mod periodic;
 mod presence;
+mod rejoins;
 mod relays;
 mod room;
 mod schedules;

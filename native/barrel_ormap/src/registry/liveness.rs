@@ -49,6 +49,15 @@ impl Registry {
         self.apply(origin, &delta).map(|_| ())
     }
 
+    /// Continues the log of an origin under a higher incarnation, as announced by its signed record.
+    /// The entries stay, and the reader gets no change.
+    pub fn continue_log(&mut self, origin: NodeId, inc: u64) {
+        if self.slots.slot(origin).is_some_and(|slot| slot.inc < inc) {
+            self.repairs.remove(&origin);
+            self.change_slot(origin, |slot, _| slot.inc = inc);
+        }
+    }
+
     /// Records that this incarnation of the origin has announced its departure. Its entries are
     /// removed, and its deltas are refused from now on.
     pub fn depart(&mut self, origin: NodeId, inc: u64) {

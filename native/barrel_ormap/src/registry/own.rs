@@ -160,6 +160,13 @@ impl Registry {
         self.check_touched(self.me);
     }
 
+    /// Like [`Registry::restart`], but the log keeps its numbers, and is not broadcast again. An empty
+    /// operation shows the replicas that have dropped the log that they lack it.
+    pub fn rejoin(&mut self, inc: u64) {
+        self.continue_log(self.me, inc);
+        self.write(None, None);
+    }
+
     /// Returns an incarnation that another node uses with this node's id, or that this node has
     /// used and forgotten. Call [`Registry::restart`] with a higher one.
     #[must_use]
