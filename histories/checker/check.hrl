@@ -83,6 +83,8 @@
     fit :: [history_world:host()],
     %% those of them that take children and jobs
     workers :: [history_world:host()],
+    %% the hosts that were shut out, and may have to wait for missing nodes as in a cold start
+    waiting :: [history_world:host()],
     %% whether the side has most voters, most Raft servers, and what a node needs to begin its work
     voters :: check_bounds:certainty(),
     servers :: check_bounds:certainty(),

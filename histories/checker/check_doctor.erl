@@ -170,7 +170,9 @@ holds(alone, Host, From, To, History) ->
     not check_phases:holds(fun(#side{hosts = Hosts}) -> Hosts =/= [Host] end, Host, From, To, History) orelse
         had([token, pair_cut], From, To, History);
 holds(starting, Host, _From, To, #history{lives = Lives} = History) ->
+    MayWait = fun(#side{waiting = Waiting}) -> lists:member(Host, Waiting) end,
     (check_timeline:life_at(Host, To + 1, Lives))#life.ready >= To orelse
+        lists:any(MayWait, check_phases:sides(Host, To - ?STATE_MS, To, History)) orelse
         had([token], [Host], To - ?STATE_MS, To, History);
 holds(failed_store, Host, From, To, History) ->
     Need =

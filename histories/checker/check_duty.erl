@@ -215,7 +215,7 @@ list_periods(Need, Host, #phase{from = From, to = To} = Phase, Shocks, History) 
     end.
 
 is_concerned(member, _Host, _Side) -> true;
-is_concerned(_Need, Host, #side{fit = Fit}) -> lists:member(Host, Fit).
+is_concerned(_Need, Host, #side{fit = Fit, waiting = Waiting}) -> lists:member(Host, Fit -- Waiting).
 
 excuses(loss, _Need, Scope) -> Scope =:= recovered;
 excuses({regained, Regained}, Need, _Scope) -> Regained =:= Need;
@@ -223,12 +223,12 @@ excuses(_Kind, _Need, _Scope) -> true.
 
 has(Need, _Side, _History) when Need =:= member; Need =:= disk ->
     true;
-has(two_disks, #side{fit = Fit}, _History) ->
-    length(Fit) >= 2;
-has(copies, #side{fit = Fit}, #history{plan = Plan}) ->
-    length(Fit) >= history_plan:copies(Plan);
-has(worker, #side{workers = Workers}, _History) ->
-    Workers =/= [];
+has(two_disks, #side{fit = Fit, waiting = Waiting}, _History) ->
+    length(Fit -- Waiting) >= 2;
+has(copies, #side{fit = Fit, waiting = Waiting}, #history{plan = Plan}) ->
+    length(Fit -- Waiting) >= history_plan:copies(Plan);
+has(worker, #side{workers = Workers, waiting = Waiting}, _History) ->
+    Workers -- Waiting =/= [];
 has(voters, #side{voters = Voters} = Side, History) ->
     Voters =:= certain andalso has(worker, Side, History);
 has(servers, #side{servers = Servers} = Side, History) ->

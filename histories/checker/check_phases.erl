@@ -92,7 +92,8 @@ list_changes(#history{lives = Lives, faults = Faults}) ->
     OfFaults = [[From, To] || #fault{from = From, to = To} <- Faults],
     Times = [Ms || Ms <- lists:flatten([OfLives, OfDrains, OfFaults]), Ms < ?FOR_EVER],
     Wait = check_voters:stragglers_ms(),
-    Starts = [{L#life.from, min(L#life.ready, L#life.to)} || L <- Lives],
+    Rejoins = [{From, To} || #fault{kind = rejoin, from = From, to = To} <- Faults],
+    Starts = [{L#life.from, min(L#life.ready, L#life.to)} || L <- Lives] ++ Rejoins,
     Waited = [Ms + Wait || Ms <- Times, check_periods:covers(Starts, Ms, Ms + Wait)],
     lists:usort([-?FOR_EVER, 2 * ?FOR_EVER | Times ++ Waited]).
 
@@ -135,11 +136,13 @@ to_side(Group, Ms, Open, Judgement, Raft) ->
     Fit = [L || L <- Group, L#life.ready =< Ms, not has([pause, skip, full_disk, disk_trial], L, Open)],
     Staying = [L || L <- Fit, not check_timeline:is_departing(L, Ms)],
     Workers = [L || L <- Staying, L#life.version =/= client, not has([bad_version], L, Open)],
+    Waiting = [L || L <- Group, Start =/= certain, has([rejoin], L, Open)],
     Replicas = [L || L <- Fit, L#life.stops > Ms, not has([raft_change], L, Open)],
     #side{
         hosts = hosts(Group),
         fit = hosts(Fit),
         workers = hosts(Workers),
+        waiting = hosts(Waiting),
         voters = Quorum,
         servers = count_servers(hosts(Group), hosts(Replicas), Raft),
         start = Start,

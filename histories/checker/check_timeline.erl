@@ -36,6 +36,8 @@
     | database_resends
     %% a wrong wall clock that its node does not follow
     | held_clock
+    %% a node that was shut out has a new token, and is not yet ready again
+    | rejoin
     %% disorder
     | kill
     | cut
@@ -216,6 +218,8 @@ faults(All, Lives) ->
     Refined = [refine(Fault, Planned -- [Fault], Lives) || Fault <- Planned],
     Faults = [add_aftermath(Fault, Entries) || Fault <- Refined],
     Trials = [to_disk_trial(Fault, Entries) || #fault{kind = full_disk} = Fault <- Faults],
+    Renewals = lists:usort([{Host, To} || #fault{kind = token, hosts = [Host], to = To} <- Faults]),
+    Rejoins = lists:flatmap(fun(Renewal) -> list_rejoins(Renewal, Lives, Entries) end, Renewals),
     BadStarts = [
         {Hosts, To}
      || #fault{kind = Kind, hosts = Hosts, to = To} <- Faults, Kind =:= bad_set_up orelse Kind =:= no_token
@@ -224,7 +228,7 @@ faults(All, Lives) ->
         Life
      || #life{host = Host, to = Exit} = Life <- Lives, not lists:member({[Host], Exit}, BadStarts)
     ],
-    Faults ++ Trials ++ list_forgets(Entries) ++
+    Faults ++ Trials ++ Rejoins ++ list_forgets(Entries) ++
         [to_absence(Life, Members, Entries) || Life <- Members, has_vanished(Life, Faults)].
 
 list_forgets(Entries) ->
@@ -413,6 +417,20 @@ to_disk_trial(#fault{hosts = [Host], to = Freed} = Fault, Entries) ->
             _Unready -> find_end(Host, [became_ready], Later)
         end,
     Fault#fault{kind = disk_trial, from = Freed, to = To}.
+
+%% A node that is ready just after its renewal was not shut out, or has rejoined at once.
+list_rejoins({Host, Renewed}, Lives, Entries) ->
+    {Earlier, Later} = lists:splitwith(fun({Ms, _, _}) -> Ms < Renewed + ?SPREAD_MS end, Entries),
+    Answers = [Answer || {_, Of, {ready, Answer}} <- Earlier, Of =:= Host],
+    Ready = find_end(Host, [became_ready], Later),
+    [
+        #fault{kind = rejoin, hosts = [Host], from = Renewed, to = min(Ready, Exit)}
+     || #life{host = Of, ready = FirstReady, to = Exit} <- Lives,
+        Of =:= Host,
+        FirstReady < Renewed,
+        Exit > Renewed,
+        lists:last(Answers) =/= ok
+    ].
 
 %% Some nodes may have missed the end of this VM.
 has_vanished(#life{host = Host, stops = Stops, to = Exit}, Faults) ->

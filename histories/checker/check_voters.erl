@@ -14,6 +14,8 @@
 %%% name with another disk, or a restored copy of its disk.</li>
 %%% <li>A founding needs all contacts. A cold start needs a quorum of disks. It waits for a minute if it lacks
 %%% several, or one that has not finished its departure.</li>
+%%% <li>A node that was shut out starts again when its token is renewed. It needs a working node, or what a
+%%% cold start needs.</li>
 %%% <li>The previous release founds with most contacts, forces without evidence, and votes until it exits.</li>
 %%% </ul>
 %%%
@@ -391,10 +393,24 @@ judge_start(#group{lives = Lives} = Group, Founding, History, #voters{working = 
     Begun = Group#group{lives = [Life || Life <- Lives, lists:member(Life, Working)]},
     First = judge_first_start(Group, Founding, History, Voters),
     case {list_steady(Begun, History), list_ready(Begun), First} of
-        {[_ | _], _, _} -> judge_discovery(Group, History);
+        {[_ | _] = Steady, _, _} -> judge_later_start(Steady, First, Group, History);
         {[], [_ | _], _} -> possible;
         {[], [], none} when Begun#group.lives =/= [] -> possible;
         {[], [], _} -> First
+    end.
+
+%% A node that rejoins does not work, so no other node can start from it.
+judge_later_start(Steady, First, Group, History) ->
+    HasSponsor = Steady -- list_rejoining(Group, History) =/= [],
+    case HasSponsor orelse can_rejoin_without_sponsor(First, Group, History) of
+        true -> judge_discovery(Group, History);
+        false -> possible
+    end.
+
+can_rejoin_without_sponsor(First, #group{lives = Lives}, #history{plan = #{contacts := Contacts}} = History) ->
+    case needs_voters(History) of
+        true -> First =:= certain;
+        false -> lists:seq(1, Contacts) -- [Host || #life{host = Host} <- Lives] =:= []
     end.
 
 %% An empty node finds the others only through a contact.
@@ -417,7 +433,7 @@ judge_first_start(Group, Founding, History, Voters) ->
         _ -> possible
     end.
 
-judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History, Voters) ->
+judge_restart(#group{lives = Lives, from = Ms} = Group, History, Voters) ->
     #view{bounds = Bounds} = Group#group.view,
     #voters{quorate = Quorate} = Voters,
     Present = disks(Lives) ++ list_originals(Lives),
@@ -426,14 +442,20 @@ judge_restart(#group{lives = Lives, from = Ms, formed = Formed} = Group, History
     Earliest = lists:min([Ms | maps:values(maps:with(Lives, Quorate))]),
     MustWait = check_bounds:lacks_several(Present, Bounds) =:= certain andalso Ms < Earliest + ?STRAGGLERS_MS,
     HasStragglers = check_bounds:lacks_several(Able, Bounds) =/= none orelse lacks_last_copy(Group, History),
+    Booting = Lives -- list_rejoining(Group, History),
     MayWait =
-        (HasStragglers andalso Ms < Formed + ?STRAGGLERS_MS) orelse
-            lists:any(fun(Life) -> lacks_successors(Life, Group, History, Voters) end, Lives),
+        (HasStragglers andalso Ms < find_wait_start(Group, History) + ?STRAGGLERS_MS) orelse
+            lists:any(fun(Life) -> lacks_successors(Life, Group, History, Voters) end, Booting),
     case {check_bounds:has_majority(Present, Able, Bounds), MustWait} of
         {_, true} -> none;
         {certain, false} when MayWait -> possible;
         {Majority, false} -> Majority
     end.
+
+%% The nodes reach each other when the side has formed, and each of them has a valid token.
+find_wait_start(#group{lives = Lives, from = Ms, formed = Formed}, History) ->
+    Rejoins = check_timeline:find([rejoin], [Host || #life{host = Host} <- Lives], Ms, Ms, History),
+    lists:max([Formed | [Renewed || #fault{from = Renewed} <- Rejoins]]).
 
 %% Whether an absent node may have departed without a confirmation of its last copy.
 lacks_last_copy(#group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
@@ -656,6 +678,9 @@ list_newcomers(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}}) 
         Leaves > Ms,
         check_bounds:may_count_since(disk(Life), Bounds) >= From
     ].
+
+list_rejoining(#group{lives = Lives} = Group, History) ->
+    [Life || Life <- Lives, has([rejoin], Life, Group, History)].
 
 list_missing(#group{lives = Lives, view = #view{bounds = Bounds}}) ->
     check_bounds:possible(Bounds) -- disks(Lives).

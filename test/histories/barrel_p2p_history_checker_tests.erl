@@ -811,6 +811,28 @@ a_cold_start_may_wait_a_minute_for_a_node_that_was_killed_in_its_stop_test() ->
     ?assertEqual([], judge([begin_stop(95, 3), Kills, Boots])),
     ?assertEqual(["node/late_start"], judge([Kills, Boots])).
 
+a_renewed_node_may_wait_for_the_voters_that_were_stopped_while_shut_out_test() ->
+    Stopped = [shut_out(50, ?HOSTS), stop(80, 2), stop(85, 3), renew(90, ?HOSTS)],
+    ?assertEqual([], judge_rejoin(Stopped, [map])),
+    ?assertEqual([], judge_rejoin(Stopped, [])).
+
+a_renewed_node_does_not_wait_if_its_side_has_what_a_start_needs_test() ->
+    Findings = ["doctor_invents/start_awaits_majority", "node/late_start", "plain_singleton/no_child"],
+    AllRenewed = [shut_out(50, ?HOSTS), renew(90, ?HOSTS)],
+    ?assertEqual(Findings, judge_rejoin(AllRenewed, [map])),
+    ?assertEqual(Findings, judge_rejoin(AllRenewed, [])),
+    Returned = [AllRenewed, stop(80, 2), stop(85, 3), boot(95, 2), boot(95, 3)],
+    ?assertEqual(Findings, judge_rejoin(Returned, [map])),
+    BesideWorker = [shut_out(50, [1, 3]), stop(85, 3), renew(90, [1, 3])],
+    ?assertEqual(Findings, judge_rejoin(BesideWorker, [map])).
+
+a_node_that_has_rejoined_does_not_wait_again_test() ->
+    Rejoined = [shut_out(50, ?HOSTS), renew(70, ?HOSTS), [{75, Host, {ready, ok}} || Host <- ?HOSTS]],
+    ?assertEqual(
+        ["doctor_invents/start_awaits_majority", "node/late_start", "plain_singleton/no_child"],
+        judge_rejoin([Rejoined, kill(80, 2), kill(80, 3)], [map])
+    ).
+
 new_nodes_behind_a_cut_found_no_second_cluster_test() ->
     Events = [{100, 0, {did, cut, [4, 5, 6, 7]}}, [start(101, Host) || Host <- [4, 5, 6, 7]]],
     ?assertEqual(["node/second_cluster"], judge(Events)).
@@ -967,6 +989,18 @@ quorum(Host, Events) ->
         {false, false} -> possible;
         {false, true} -> none
     end.
+
+%% Host 1 says that it waits, a new node does not become ready, and the singleton ends at 50 s.
+judge_rejoin(Events, Features) ->
+    Symptoms = [doctor(1, [start_awaits_majority]), boot(60, 4), child(1, 50, 1, {plain_singleton, 0})],
+    Kinds = judge([Events, Symptoms], #{features => [plain_singleton | Features]}),
+    lists:sort(Kinds -- ["plain_singleton/not_one_child_at_rest"]).
+
+shut_out(At, Hosts) ->
+    [[{At, Host, {did, revoke, []}}, {At + 1, Host, {ready, {error, [{token, revoked}]}}}] || Host <- Hosts].
+
+renew(At, Hosts) ->
+    [{At, Host, {did, renew, []}} || Host <- Hosts].
 
 boot(At, Host) ->
     {At, Host, {started, history_nodes:name(Host), current}}.
