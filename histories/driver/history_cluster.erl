@@ -14,8 +14,9 @@
 -type host() :: history_world:host().
 -type need() ::
     spare_disk | room | peers | two_nodes | few_nodes | five_nodes | extra_host | volumes | no_raft | no_merge
-    | small | large | shop:feature().
+    | small | large | shop:feature() | most_nodes | absent_contact | current_release.
 %% A `small' cluster has up to three nodes. `large' stands for entities that fill many chunks of a sync.
+%% The last three decide how a cluster begins, so only a script can have them.
 
 -define(MAX_NODES, 12).
 

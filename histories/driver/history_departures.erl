@@ -26,7 +26,7 @@
 -spec kinds() -> [atom()].
 kinds() ->
     [killed_deploy, blue_green, scale_to_one, starting_successor, failed_blue_green, killed_stop_of_all] ++
-        [killed_pods, undrained_blue_green, scale_to_zero, starting_pod, crashed_newcomers].
+        [killed_pods, undrained_blue_green, scale_to_zero, starting_pod, crashed_newcomers, slow_stop_of_all].
 
 -spec needs(atom()) -> [history_cluster:need()].
 needs(Kind) ->
@@ -35,20 +35,24 @@ needs(Kind) ->
 list_special_needs(Kind) when Kind =:= killed_pods; Kind =:= starting_pod -> [pods, no_raft];
 list_special_needs(starting_successor) -> [small, volumes, no_raft];
 list_special_needs(killed_stop_of_all) -> [few_nodes, peers, volumes];
+list_special_needs(slow_stop_of_all) -> [few_nodes, peers, volumes, cron];
 list_special_needs(scale_to_zero) -> [few_nodes, peers, volumes, no_raft];
 list_special_needs(scale_to_one) -> [few_nodes, peers, no_raft];
 list_special_needs(_Kind) -> [small, no_raft].
 
-%% @doc Returns the steps of an event. In one of three, all disks are slow.
+%% @doc Returns the steps of an event. In one of three, and in each `slow_stop_of_all', all disks are slow.
 -spec make(atom(), history_cluster:cluster()) -> steps().
 make(Kind, Cluster) ->
     Old = history_cluster:hosts(Cluster),
     {New, _Grown} = history_cluster:add_hosts(length(Old), Cluster),
     Scene = #scene{old = Old, new = New, failover = 16},
-    case pick([fast, fast, slow]) of
+    case choose_disks(Kind) of
         fast -> steps(Kind, Scene);
         slow -> [{slow_disk, Old ++ New}, steps(Kind, Scene#scene{failover = 31})]
     end.
+
+choose_disks(slow_stop_of_all) -> slow;
+choose_disks(_Kind) -> pick([fast, fast, slow]).
 
 %%%===================================================================
 %%% The events
@@ -91,7 +95,10 @@ steps(scale_to_zero, #scene{old = Old} = Scene) ->
 steps(killed_stop_of_all, #scene{old = Old}) ->
     [Last | Others] = shuffle(Old),
     Start = [{start, Others}, {wait, [pick([0.05, 5, 20])]}, {rush, Others}, {wait, [1]}, {start, [Last]}],
-    [begin_jobs(Old), stop_and_kill(Old), {skip, [pick([1, 900])]}, Start].
+    [begin_jobs(Old), stop_and_kill(Old), {skip, [pick([1, 900])]}, Start];
+%% No node can exit before its kill, and each schedule misses several times.
+steps(slow_stop_of_all, #scene{old = Old}) ->
+    [begin_jobs(Old), stop_and_kill(Old, 5, {slow_request, Old}), {skip, [900]}, {start, Old}].
 
 %%%===================================================================
 %%% The ways to go
@@ -116,6 +123,9 @@ depart(Hosts) ->
 stop_and_kill(Hosts) ->
     Request = {slow_request, Hosts},
     {Seconds, Delay} = pick([{5, []}, {5, []}, {5, Request}, {10, []}, {10, Request}, {30, Request}]),
+    stop_and_kill(Hosts, Seconds, Delay).
+
+stop_and_kill(Hosts, Seconds, Delay) ->
     [Delay, burst(Hosts), {begin_stop, Hosts}, {wait, [Seconds]}, {kill, Hosts}].
 
 %% Behind a cut, the other nodes get no evidence that the VMs have ended.

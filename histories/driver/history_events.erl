@@ -65,7 +65,7 @@ needs(long_cut) ->
     [peers, few_nodes, messages];
 needs(full_disk) ->
     [map_entities, large, volumes];
-needs(Kind) when Kind =:= fatal_job; Kind =:= hanging_job -> [jobs, volumes];
+needs(Kind) when Kind =:= fatal_job; Kind =:= recurring_crash; Kind =:= hanging_job -> [jobs, volumes];
 needs(Kind) when Kind =:= raft_move; Kind =:= raft_restore; Kind =:= slow_failover -> [raft_entities, peers];
 needs(raft_replace) ->
     [raft_entities, spare_disk];
@@ -74,7 +74,7 @@ needs(raft_catch_up) ->
 needs(Kind) when Kind =:= database_outage; Kind =:= broken_connections -> [database_entities];
 needs(database_fault_in_cut) ->
     [database_entities, peers];
-needs(busy_sides) ->
+needs(Kind) when Kind =:= busy_sides; Kind =:= equal_sides ->
     [map_entities, no_merge, peers, volumes];
 needs(Kind) when Kind =:= busy_minority; Kind =:= paused_leader ->
     [singleton, small, peers];
@@ -84,14 +84,14 @@ needs(late_removals) ->
     [map, map_entities, peers, volumes];
 needs(fault_in_sync) ->
     [map_entities, large, peers];
-needs(fault_in_move) ->
+needs(Kind) when Kind =:= fault_in_move; Kind =:= fault_in_handover ->
     [ring, peers, volumes];
 needs(growth_in_cut) ->
     [room, peers, jobs];
 needs(Kind) when Kind =:= surge; Kind =:= autoscale -> [few_nodes];
 needs(growing_halves) ->
     [few_nodes, singleton];
-needs(growing_pair) ->
+needs(Kind) when Kind =:= growing_pair; Kind =:= late_growing_pair ->
     [two_nodes, singleton, volumes];
 needs(killed_surplus) ->
     [few_nodes, singleton, spare_disk];
@@ -182,8 +182,10 @@ make(growing_halves, _Host, Cluster) ->
     {[lists:map(fun bring_up/1, Extra), {wait, [3]}, Split, {wait, [10]}], [{heal, []}], Grown};
 %% Both of two voters go on, one of them by a force.
 make(growing_pair, Host, Cluster) ->
-    {[Inside, _Outside] = New, Grown} = add_hosts(2, Cluster),
-    {[{cut, [Host, Inside]}, {wait, [pick([1, 16])]}, {start, New}, {wait, [10]}], [{heal, []}], Grown};
+    grow_pair(Host, pick([1, 16]), Cluster);
+%% Neither voter has a quorum when the new nodes start.
+make(late_growing_pair, Host, Cluster) ->
+    grow_pair(Host, 16, Cluster);
 make(shrink, _Host, Cluster) ->
     {Old, Shrunk} = remove_host(Cluster),
     {[bring_down(Old), {retire, [Old]}], [], Shrunk};
@@ -197,6 +199,10 @@ make(replace, Host, Cluster) ->
 make(Kind, Host, Cluster) ->
     {Do, Undo} = steps(Kind, Host, Cluster),
     {Do, Undo, Cluster}.
+
+grow_pair(Host, Seconds, Cluster) ->
+    {[Inside, _Outside] = New, Grown} = add_hosts(2, Cluster),
+    {[{cut, [Host, Inside]}, {wait, [Seconds]}, {start, New}, {wait, [10]}], [{heal, []}], Grown}.
 
 %% These hosts are the last ones of the cluster.
 without(Hosts, Cluster) ->
@@ -214,9 +220,10 @@ steps(deploy_empty, Host, _Cluster) ->
 steps(resign, _Host, _Cluster) ->
     {[{resign, []}], []};
 steps(busy, Host, Cluster) ->
-    Busy = [{busy, [pick(hosts(Cluster))]}, {wait, [0.5]}],
+    Busy = fun(Callers) -> [{busy, [pick(Callers)]}, {wait, [0.5]}] end,
     Stop = [{drain, [Host]}, {stop, [Host]}],
-    {[pick([[Busy, Stop], [Stop, Busy]]), bring_up(Host), {wait, [30]}], []};
+    Orders = [[Busy(hosts(Cluster)), Stop], [Stop, Busy(hosts(Cluster) -- [Host])]],
+    {[pick(Orders), bring_up(Host), {wait, [30]}], []};
 steps(bad_version, Host, _Cluster) ->
     Install = {install, [Host, pick([init_crashes, continue_crashes, init_hangs])]},
     {[stop_in_order(Host), Install, {start, [Host]}, {wait, [25]}], [{stop, [Host]}, bring_up(Host)]};
@@ -230,6 +237,10 @@ steps(Kind, Host, _Cluster) when Kind =:= kill; Kind =:= stop ->
     {[{Kind, [Host]}], [{start, [Host]}]};
 steps(power_loss, Host, _Cluster) ->
     {[{cut, [Host]}, {power_off, [Host]}], [{heal, []}, {start, [Host]}]};
+%% The nodes are restarted until the job has ended three VMs, and is set aside.
+steps(recurring_crash, Host, Cluster) ->
+    Restart = [{wait, [20]}, {start, hosts(Cluster)}],
+    {[{fatal_job, [Host]}, lists:duplicate(3, Restart)], [{start, hosts(Cluster)}]};
 steps(pause, Host, _Cluster) ->
     {[{pause, [Host]}], [{resume, [Host]}]};
 %% Any node may lead, so each is paused in turn, with open calls and until its successor runs.
@@ -272,6 +283,10 @@ steps(bad_line, Host, _Cluster) ->
 %% The sides take turns, so each has old states, and both add the same to their counters.
 steps(busy_sides, Host, Cluster) ->
     {[{cut, [Host]}, {wait, [12]}, take_turns(Host, Cluster)], [{heal, []}]};
+%% No other request changes a counter before the heal, so both sides end with the same counts.
+steps(equal_sides, Host, Cluster) ->
+    {Split, Heal} = steps(busy_sides, Host, Cluster),
+    {[{pace, [0]}, {wait, [3]}, Split, Heal, {pace, [history_operator:usual_pace()]}], []};
 %% Any node may lead, so each is cut off in turn. Its call begins shortly before its lease ends.
 steps(busy_minority, _Host, Cluster) ->
     Round = fun(Host) ->
@@ -307,6 +322,10 @@ steps(database_fault_in_cut, Host, Cluster) ->
 steps(fault_in_move, Host, Cluster) ->
     Move = [{stop, [Host]}, {start, [Host]}, {ready, [Host]}, burst(Cluster), moment(1000)],
     interrupt(Move, pick(hosts(Cluster)), [{start, [Host]}], Cluster);
+%% The children of a node that stops have just ended.
+steps(fault_in_handover, Host, Cluster) ->
+    Stop = [{begin_stop, [Host]}, {wait, [0.4]}],
+    interrupt(Stop, pick(hosts(Cluster)), [{start, [Host]}], Cluster);
 steps(fault_in_short_jobs, Host, Cluster) ->
     Jobs = [{short_jobs, [Host]}, {wait, [1]}, moment(100)],
     interrupt(Jobs, pick(hosts(Cluster)), [], Cluster);

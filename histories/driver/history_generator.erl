@@ -7,7 +7,9 @@
 %%% more often than an even mixture does (swarm testing), and lets channels sleep. One event is the
 %%% <em>focus</em> of the seed, and the cluster gets what that needs. Successive seeds take turns, so a
 %%% hundred of them have each event, and twice as many have it in each of its styles. Each fourth seed has
-%%% an event of {@link history_departures}.
+%%% an event of {@link history_departures}. The scripts of {@link history_scripts} have turns too.
+%%%
+%%% A hundred seeds have 75 turns for the rare kinds and the scripts together, and 25 for the departures.
 %%%
 %%% A plan has one or two <em>episodes</em>, each of which ends with a check:
 %%%
@@ -21,6 +23,8 @@
 
 %% API
 -export([generate/1]).
+%% For tests
+-export([list_turns/0]).
 
 -import(shop, [pick/1]).
 -import(history_events, [sample/2]).
@@ -39,7 +43,7 @@ generate(Seed) ->
     {Contacts, Hosts} = choose_hosts(Founding, Size, Needs),
     Cluster = history_cluster:new(Hosts, Contacts, Features),
     {Episodes, _} = lists:mapfoldl(fun episode/2, Cluster, choose_episodes(Focus, Size)),
-    {Versions, Upgrade} = choose_versions(Hosts),
+    {Versions, Upgrade} = choose_versions(Hosts, Needs),
     Steps = [Versions, found(Founding, Hosts), fill_stores(Cluster), Upgrade, Episodes],
     #{
         seed => Seed,
@@ -51,19 +55,29 @@ generate(Seed) ->
         steps => lists:flatten(Steps)
     }.
 
-%% Returns the style and the kind of the focus, and what it needs.
+%% @doc Returns what the seeds without a departure take turns at.
+-spec list_turns() -> [{kind, atom()} | {script, history_scripts:script()}].
+list_turns() ->
+    Kinds = [{kind, Kind} || Kind <- history_events:rare_kinds()],
+    Kinds ++ [{script, Script} || Script <- history_scripts:list()].
+
+%% Returns a script, or the style and the kind of the focus, and what that needs.
 choose_focus(Seed) when Seed rem ?DEPARTURE_EVERY =:= 0 ->
     Kind = take_turn(Seed div ?DEPARTURE_EVERY, history_departures:kinds()),
     {{departure, Kind}, history_departures:needs(Kind)};
 choose_focus(Seed) ->
     Turn = Seed - Seed div ?DEPARTURE_EVERY,
-    Kinds = history_events:rare_kinds(),
-    Kind = take_turn(Turn, Kinds),
-    Styles = [
-        Style
-     || Style <- [orderly, single, overlapping], lists:member(Kind, history_events:kinds(Style))
-    ],
-    {{take_turn(Turn div length(Kinds), Styles), Kind}, history_events:needs(Kind)}.
+    Turns = list_turns(),
+    case take_turn(Turn, Turns) of
+        {kind, Kind} ->
+            Style = take_turn(Turn div length(Turns), list_styles(Kind)),
+            {{Style, Kind}, history_events:needs(Kind)};
+        {script, Script} ->
+            {{script, Script}, history_scripts:needs(Script)}
+    end.
+
+list_styles(Kind) ->
+    [Style || Style <- [orderly, single, overlapping], lists:member(Kind, history_events:kinds(Style))].
 
 take_turn(Turn, Items) ->
     lists:nth(Turn rem length(Items) + 1, Items).
@@ -88,6 +102,7 @@ fit_size(two_nodes, _Size) -> 2;
 fit_size(small, _Size) -> pick([1, 2, 3, 3, 3]);
 fit_size(few_nodes, Size) -> min(Size, 4);
 fit_size(five_nodes, Size) -> max(5, Size);
+fit_size(most_nodes, _Size) -> history_cluster:max_nodes();
 fit_size(pods, _Size) -> pick([2, 3]);
 fit_size(_Need, Size) -> Size.
 
@@ -95,11 +110,11 @@ choose_founding(Size, Needs) ->
     Possible = [
         together, together, together, together, together, in_turn, absent_contact, absent_contact, pods
     ],
-    case lists:member(pods, Needs) of
-        true ->
-            pods;
-        false when Size < 3 -> together;
-        false ->
+    case [Need || Need <- Needs, lists:member(Need, Possible)] of
+        [Needed | _] ->
+            Needed;
+        [] when Size < 3 -> together;
+        [] ->
             pick([Founding || Founding <- Possible, conflicts(Founding) -- Needs =:= conflicts(Founding)])
     end.
 
@@ -122,7 +137,7 @@ choose_hosts(_Founding, Size, Needs) ->
 choose_features(Size, Founding, Needs) ->
     Work = history_plan:features() -- [merge, cron, sleep, partial_mesh, pods],
     Stores = sample(2, [map_entities, map_entities, raft_entities, database_entities, jobs, map]),
-    Needed = [Need || Need <- Needs, lists:member(Need, [large | Work])],
+    Needed = [Need || Need <- Needs, lists:member(Need, [large, cron | Work])],
     Chosen = lists:usort(Needed ++ Stores ++ sample(pick([1, 3, 6]), Work)),
     Allowed =
         case lists:member(no_raft, Needs) of
@@ -160,8 +175,9 @@ fill_stores(Cluster) ->
     [{recurring_reminder, [1]}, {wait, [15]}, {rush, [1]}, Large, {wait, [2]}].
 
 %% Some clusters begin with the last release. Their upgrade stops at any node, so faults meet both versions.
-choose_versions(Hosts) ->
-    case length(Hosts) =< 7 andalso rand:uniform(8) =:= 1 of
+choose_versions(Hosts, Needs) ->
+    MayBeReleased = length(Hosts) =< 7 andalso not lists:member(current_release, Needs),
+    case MayBeReleased andalso rand:uniform(8) =:= 1 of
         true ->
             Upgraded = sample(rand:uniform(length(Hosts)), Hosts),
             RolledBack = sample(pick([0, 0, 1, 2]), Upgraded),
@@ -177,6 +193,8 @@ choose_versions(Hosts) ->
 %%%===================================================================
 
 %% Returns the style and the events of each episode. Each second of a large cluster is expensive.
+choose_episodes({script, Script}, _Size) ->
+    [history_scripts:episode(Script)];
 choose_episodes({Style, Focus}, Size) ->
     case {Style, Size > 7} of
         {departure, _} ->

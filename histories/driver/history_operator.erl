@@ -10,6 +10,8 @@
 %% API
 -export([open/2, run_step/2, world/1, plan/1, hosts/1, node_names/1, pace/1, usual_pace/0, repairs/1]).
 -export([ask/4, are_ready/2]).
+%% For tests
+-export([is_effective/4]).
 
 -export_type([site/0]).
 
@@ -133,6 +135,13 @@ are_ready(Hosts, #site{world = World}) ->
     Results = history_world:call(World, Hosts, {shop_console, ready, []}, ?STEP_MS),
     Settled = [{ok, ok}, {error, down}, {error, paused}],
     lists:all(fun({_Host, Result}) -> lists:member(Result, Settled) end, Results).
+
+%% @doc Whether an action takes place on a host that has run before, and that has a backup.
+-spec is_effective(Verb :: atom(), host(), {running | paused | down, shop:version()}, history_plan:plan()) ->
+    boolean().
+is_effective(Verb, Host, {State, Version}, Plan) ->
+    Machine = #machine{name = history_nodes:name(Host), version = Version, volume = backed_up, phase = started},
+    lists:member(State, required_states(Verb)) andalso is_possible(Verb, Host, Machine, Plan).
 
 -spec run_step(history_plan:step(), site()) -> site().
 run_step({wait, [Seconds]}, #site{world = World} = Site) ->
