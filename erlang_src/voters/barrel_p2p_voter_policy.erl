@@ -128,6 +128,9 @@ list_successors(View) ->
         barrel_p2p_voter_member:outlasts(Departure, Own)
     ].
 
+%% A member that has just joined may be a successor. On a slow disk it announces that only after seconds.
+check_successors([], _Value, #{unannounced := [_ | _] = Unannounced}) ->
+    {pending, Unannounced};
 %% The missing voters may stay, unless they were seen to depart.
 check_successors([], Value, View) ->
     HasDeparted = fun(Voter) -> barrel_p2p_voter_member:has_departed(Voter, View) end,

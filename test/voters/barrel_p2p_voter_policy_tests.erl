@@ -33,6 +33,12 @@ a_renamed_voter_keeps_its_age_test() ->
 nodes_that_all_stop_change_nothing_test() ->
     ?assertEqual(none, decide(settled([a, b, c]), view([{Node, #{departure => stop}} || Node <- [a, b, c]]))).
 
+the_last_voter_waits_for_a_member_that_has_not_announced_itself_test() ->
+    View = view([{a, #{departure => stop}}]),
+    Check = fun(Names) -> barrel_p2p_voter_policy:check_retirement(settled([a]), View#{unannounced := Names}) end,
+    ?assertEqual(last, Check([])),
+    ?assertMatch({pending, _}, Check([name(b)])).
+
 half_of_the_voters_drop_only_those_that_need_evidence_to_force_test() ->
     Value = settled([a, b, c, d]),
     Half = [{a, working}, {b, working}],
