@@ -161,7 +161,7 @@ deliver({runner, Pid, Message}, _From, Name, World) ->
 deliver(update, _From, Name, #world{number = Update, acknowledged = Acknowledged} = World) ->
     case get(Name, World) of
         #node{child = {working, Updates}, runner = #{order := Order, used := IsUsed, access := Access} = Runner} = Node when
-            Order =/= start, IsUsed orelse Access =:= open
+            Order =/= start, IsUsed orelse Access =:= open orelse Access =:= won
         ->
             Updated = Node#node{child = {working, [Update | Updates]}, runner = Runner#{used := true}},
             put(Name, Updated, World#world{number = Update + 1, acknowledged = [Update | Acknowledged]});
@@ -275,6 +275,7 @@ env(Name, #node{entries = Entries, runner = Runner} = Node, #world{now = Now, nu
         node => Name,
         now => Now,
         others => others(Node),
+        salvagers => [],
         members => Members,
         %% only one, so that the other nodes must be found as in a large cluster
         referees => fun() -> [lists:max([Name | Members])] end,
@@ -317,6 +318,8 @@ run_effect(drop_state, Name, World) ->
     set(Name, #node.kept, undefined, World);
 run_effect({state_lost, Cause}, _Name, #world{losses = Losses} = World) ->
     World#world{losses = [Cause | Losses]};
+run_effect(salvage, Name, World) ->
+    post(timer, Name, delay(World), {event, salvage_ended}, World);
 run_effect(state_found, _Name, World) ->
     World;
 run_effect({tick_at, Time}, Name, #world{now = Now} = World) ->

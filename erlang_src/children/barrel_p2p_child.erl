@@ -13,6 +13,7 @@
 %%% <ul>
 %%% <li>`{probe, {Runner, Tag}}': it sends `{Tag, ok}' when it works.</li>
 %%% <li>`serve': its gate opens, or its move is called off.</li>
+%%% <li>`access_changed': {@link barrel_p2p_child_context:access/1} has a new value.</li>
 %%% <li>`{finish, voluntary | await_calls | at_once, {Runner, Tag}}': it sends `{Tag, ok}' when it has ended its work,
 %%% and begins no further request.</li>
 %%% </ul>
@@ -20,7 +21,7 @@
 
 %% API
 -export([start/3, pid/1, phase/1, is_stateful/1, is_open/1, status/1, memory/1]).
--export([serve/1, close/2, drop_taken_state/1, handle_info/2, handle_exit/2, force_stop/2, kill/1]).
+-export([serve/1, notify_access/1, close/2, drop_taken_state/1, handle_info/2, handle_exit/2, force_stop/2, kill/1]).
 
 -export_type([child/0]).
 
@@ -230,6 +231,14 @@ serve(#child{phase = working} = Child) ->
     open_gate(end_move(Child));
 serve(Child) ->
     Child.
+
+%% @doc Notifies a cooperative child that its access has changed.
+-spec notify_access(child()) -> ok.
+notify_access(#child{kind = cooperative, pid = Pid}) ->
+    Pid ! {?MODULE, access_changed},
+    ok;
+notify_access(#child{}) ->
+    ok.
 
 %% @doc Advances a voluntary stop. With `stop', the child gets its exit signal as soon as it is quiet.
 -spec close(stop | wait, child()) -> child().

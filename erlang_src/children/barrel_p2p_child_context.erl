@@ -27,8 +27,9 @@
 %% The child has called `take_over/0'; it has answered a call; its gate is closing; the runner has
 %% not read a `discard' yet.
 -type flag() :: taken | answered | closing | discarding.
-%% `contested': a rival is known, and the winner is not. `superseded': the rival has won.
--type access() :: open | contested | superseded.
+%% `contested': a rival is known, and the winner is not. `superseded': the rival has won. `won': the
+%% rival has lost, and its child has not stopped or its state is being salvaged.
+-type access() :: open | contested | superseded | won.
 
 -define(USE, 1).
 -define(ACCESS, 2).
@@ -122,12 +123,12 @@ mark_used(Flags) ->
         _ -> ok
     end.
 
-%% @doc Whether {@link mark_used/1} has succeeded. It changes only while the access is `open'.
+%% @doc Whether {@link mark_used/1} has succeeded. It does not change while the access is `contested'.
 -spec is_used(flags()) -> boolean().
 is_used(Flags) ->
     atomics:get(Flags, ?USE) =:= ?USED.
 
-%% @doc Sets the access. Unless it is `open', an unused child gets no calls.
+%% @doc Sets the access. From `contested' until `open' or `won', an unused child gets no calls.
 -spec set_access(access(), flags()) -> ok.
 set_access(open, Flags) ->
     _ = atomics:compare_exchange(Flags, ?USE, ?SUSPENDED, ?UNUSED),
@@ -136,7 +137,10 @@ set_access(contested, Flags) ->
     _ = atomics:compare_exchange(Flags, ?USE, ?UNUSED, ?SUSPENDED),
     atomics:put(Flags, ?ACCESS, 1);
 set_access(superseded, Flags) ->
-    atomics:put(Flags, ?ACCESS, 2).
+    atomics:put(Flags, ?ACCESS, 2);
+set_access(won, Flags) ->
+    _ = atomics:compare_exchange(Flags, ?USE, ?SUSPENDED, ?UNUSED),
+    atomics:put(Flags, ?ACCESS, 3).
 
 %% @doc Returns the access.
 -spec access(flags()) -> access().
@@ -144,5 +148,6 @@ access(Flags) ->
     case atomics:get(Flags, ?ACCESS) of
         0 -> open;
         1 -> contested;
-        2 -> superseded
+        2 -> superseded;
+        3 -> won
     end.

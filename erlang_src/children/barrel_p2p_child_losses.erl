@@ -6,16 +6,17 @@
 -module(barrel_p2p_child_losses).
 
 %% API
--export([record/3, report_rival/2, outlasts_stop/2, withdraw/2, list/0, was_just_lost/1, explain/1]).
+-export([record/3, start_salvage/3, report_rival/2, outlasts_stop/2, withdraw/2, list/0, was_just_lost/1, explain/1]).
 
 -export_type([cause/0, loss/0, handler/0]).
 
 -type cause() :: barrel_p2p:loss_cause().
 -type loss() :: barrel_p2p:lost_state().
 %% The function returns `true' if a store has the state, or there is none. In place of a cause it can
-%% get a child that still runs, and would end with this node.
+%% get a child that still runs, and would end with this node. With `salvage' it sends the state to the
+%% child that has won, and returns when that has ended.
 -type handler() :: {
-    fun((term(), cause() | {running, pid()}, barrel_p2p_child_kept_state:kept()) -> boolean()),
+    fun((term(), cause() | {running, pid()} | salvage, barrel_p2p_child_kept_state:kept()) -> boolean()),
     Argument :: term()
 }.
 
@@ -34,6 +35,22 @@ record({ring, Name, _} = Set, Index, Cause) ->
     end;
 record(Set, Index, Cause) ->
     record_loss(Set, Index, Cause).
+
+%% @doc Starts a process that offers the kept state of a slot to the child that has won. The caller gets
+%% a `DOWN' message with this tag when that has ended.
+-spec start_salvage(barrel_p2p_child_slots:set(), barrel_p2p_child_slots:slot(), Tag :: term()) -> ok.
+start_salvage(Set, Slot, Tag) ->
+    Kept = barrel_p2p_child_kept_state:find(Slot),
+    _ = spawn_opt(fun() -> salvage(Set, Kept) end, [{monitor, [{tag, Tag}]}]),
+    ok.
+
+salvage({ring, Name, _}, Kept) ->
+    case barrel_p2p_child_slots:get_loss_handler(Name) of
+        {HandleLoss, Argument} -> HandleLoss(Argument, salvage, Kept);
+        undefined -> false
+    end;
+salvage(_Set, _Kept) ->
+    false.
 
 %% @doc Whether a child is a partition of entities that keeps nothing which its store lacks.
 -spec outlasts_stop(barrel_p2p_child_slots:set(), Index :: non_neg_integer()) -> boolean().

@@ -81,7 +81,8 @@ await_access(Flags, Deadline) ->
     {_, WallMs} = Now = barrel_p2p_pause:read_clocks(),
     IsSynced = is_synced(Now),
     Access = barrel_p2p_child_context:access(Flags),
-    MayWrite = IsSynced andalso Access =:= open andalso barrel_p2p_child_context:mark_used(Flags) =:= ok,
+    HasAccess = Access =:= open orelse Access =:= won,
+    MayWrite = IsSynced andalso HasAccess andalso barrel_p2p_child_context:mark_used(Flags) =:= ok,
     case MayWrite orelse barrel_p2p_time:time_left(Deadline) =:= 0 of
         _ when Access =:= superseded ->
             {error, superseded};

@@ -240,6 +240,11 @@ handle_ownership({outbid, _, Fence, Restart}, #state{flags = Flags} = State) ->
     end,
     MustRestart = Restart =:= restart orelse barrel_p2p_child_context:is_set(taken, Flags),
     follow_order(Raised#state{must_restart = MustRestart});
+handle_ownership(access_changed, #state{child = {running, Child}} = State) ->
+    ok = barrel_p2p_child:notify_access(Child),
+    {noreply, State};
+handle_ownership(access_changed, State) ->
+    {noreply, State};
 handle_ownership({no_channel, Node}, State) ->
     count_slow_failure({no_channel_to_predecessor, Node}, State);
 handle_ownership(discard, #state{flags = Flags} = State) ->

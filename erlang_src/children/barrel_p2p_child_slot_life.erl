@@ -25,13 +25,18 @@
 %%%
 %%% In `vacant' and `given', a {@link barrel_p2p_child_inquiry} confirms that no tenure exists.
 %%%
+%%% The state of a tenure that has lost is <em>salvaged</em>: entities send it to the winner. The node
+%%% publishes that from the event that drops the tenure until the salvage has ended. So the winner sees the
+%%% loser without a gap, and its access is `open' only when no state can still arrive. A salvage is no
+%%% tenure and delays no start, because it needs a running child.
+%%%
 %%% Each state has one {@type order()} for the {@link barrel_p2p_child_runner} of the slot, which answers
 %%% with a {@type report()}. Both describe a condition and not a change, so they can be repeated
 %%% after a restart of the driver.
 -module(barrel_p2p_child_slot_life).
 
 %% API
--export([new/0, handle/3, answer/2, is_idle/1, state/1, tenure/1, runner/1, set/1, info/1]).
+-export([new/0, handle/3, answer/2, is_idle/1, state/1, tenure/1, is_salvaging/1, runner/1, set/1, info/1]).
 
 -export_type([life/0, state/0, event/0, env/0, effect/0, order/0, report/0, wish/0]).
 -export_type([destination/0, info/0]).
@@ -76,7 +81,7 @@
     | {others_changed, Before :: barrel_p2p_child_tenure:others()}
     %% the environment may have changed; the driver has restarted
     | tick | restarted
-    | copies_dropped | may_stop | discard
+    | copies_dropped | may_stop | discard | salvage_ended
     | {question, Asker :: node()}
     | {answer, node(), barrel_p2p_child_inquiry:round(), barrel_p2p_child_inquiry:answer()}
     %% on the successor
@@ -88,6 +93,8 @@
     node := node(),
     now := integer(),
     others := barrel_p2p_child_tenure:others(),
+    %% the other reachable nodes that salvage a state of this slot
+    salvagers := [node()],
     %% the other reachable members
     members := [node()],
     referees := fun(() -> [node()]),
@@ -118,6 +125,8 @@
     | {connect, node()}
     | {keep_state, Bytes :: term()} | drop_state
     | {state_lost, barrel_p2p_child_losses:cause()} | state_found
+    %% answered by `salvage_ended'
+    | salvage
     | {tick_at, integer()}.
 -type obstacle() :: too_large | no_successor | no_channel.
 -type info() :: #{
@@ -162,6 +171,8 @@
     %% the highest fence of a rival, and whether only use can let this tenure win
     outbid = 0 :: fence(),
     needs_use = false :: boolean(),
+    %% the running salvages of this node, which can outlast its next tenure
+    salvages = 0 :: non_neg_integer(),
     tick_at :: integer() | undefined,
     %% collected during one event, the newest first
     effects = [] :: [effect()]
@@ -218,7 +229,7 @@ answer(Env, #life{tenure = Tenure, inquiry = Inquiry}) ->
 %% @doc Whether the driver may forget the slot.
 -spec is_idle(life()) -> boolean().
 is_idle(#life{state = vacant, runner = undefined, awaited = undefined, vanished = undefined} = Life) ->
-    barrel_p2p_child_inquiry:is_idle(Life#life.inquiry);
+    not is_salvaging(Life) andalso barrel_p2p_child_inquiry:is_idle(Life#life.inquiry);
 is_idle(#life{}) ->
     false.
 
@@ -229,6 +240,10 @@ state(#life{state = State}) -> State.
 %% @doc Returns the tenure that the driver must publish.
 -spec tenure(life()) -> tenure() | undefined.
 tenure(#life{tenure = Tenure}) -> Tenure.
+
+%% @doc Whether the driver must publish that this node salvages a state.
+-spec is_salvaging(life()) -> boolean().
+is_salvaging(#life{salvages = Salvages}) -> Salvages > 0.
 
 %% @doc Returns the last report of the runner.
 -spec runner(life()) -> report() | undefined.
@@ -274,7 +289,7 @@ apply_event({others_changed, Before}, #{others := Others} = Env, Life) ->
         _ -> end_waits(Before, Others, Life)
     end;
 apply_event(restarted, Env, Life) ->
-    repeat_requests(Env, cancel_inquiry(Life#life{order = undefined, tick_at = undefined}));
+    repeat_requests(Env, cancel_inquiry(Life#life{order = undefined, tick_at = undefined, salvages = 0}));
 apply_event({question, Asker}, Env, #life{inquiry = Inquiry} = Life) ->
     Life#life{inquiry = barrel_p2p_child_inquiry:handle_question(Asker, Env, Inquiry)};
 apply_event({answer, Node, Round, Answer}, Env, #life{inquiry = Inquiry} = Life) ->
@@ -285,6 +300,8 @@ apply_event({answer, Node, Round, Answer}, Env, #life{inquiry = Inquiry} = Life)
     end;
 apply_event(copies_dropped, Env, #life{state = confirming} = Life) ->
     enter(running, Env, Life);
+apply_event(salvage_ended, _Env, #life{salvages = Salvages} = Life) ->
+    Life#life{salvages = Salvages - 1};
 apply_event(may_stop, Env, #life{state = queued} = Life) ->
     enter(stopping, Env, Life);
 apply_event(discard, _Env, #life{state = taking} = Life) ->
@@ -529,7 +546,7 @@ plan_move(#{drain := undefined}, #life{runner = #{wish := stay}}) ->
     stay;
 plan_move(#{destination := Destination} = Env, #life{set = Set, runner = Runner} = Life) ->
     case plan_move_to(Destination(Set), Runner) of
-        {move, _} when Life#life.access =:= contested -> stay;
+        {move, _} when Life#life.access =/= open -> stay;
         {move, MaxBytes} -> check_last_size(MaxBytes, Env, Life);
         Plan -> Plan
     end.
@@ -712,15 +729,22 @@ compare_tenures(#{others := Others, now := Now} = Env, #life{tenure = #{phase :=
     Seen = Life#life{outbid = lists:max([Life#life.outbid | Fences])},
     case {barrel_p2p_child_tenure:contenders(Life#life.tenure, Others), Life#life.access} of
         {[], _} ->
-            compete(Env, set_access(open, Seen));
-        {_, open} ->
-            %% `is_used' can change until the effect has closed the gate
-            emit({tick_at, Now}, set_access(contested, Seen));
+            compete(Env, set_access(uncontested_access(Env, Seen), Seen));
         {_, contested} ->
-            compete(Env, record_use(Env, Seen))
+            compete(Env, record_use(Env, Seen));
+        {_, _OpenOrWon} ->
+            %% `is_used' can change until the effect has closed the gate
+            emit({tick_at, Now}, set_access(contested, Seen))
     end;
 compare_tenures(Env, Life) ->
     compete(Env, Life).
+
+uncontested_access(#{others := Others, salvagers := Salvagers}, Life) ->
+    Losers = barrel_p2p_child_tenure:nodes_in([lost], Others) ++ Salvagers,
+    case Losers =/= [] orelse is_salvaging(Life) of
+        true -> won;
+        false -> open
+    end.
 
 compete(#{node := Self, others := Others, history := History} = Env, #life{tenure = Own} = Life) ->
     Met = barrel_p2p_child_tenure:meet(Self, Own, Others, History),
@@ -742,8 +766,9 @@ compete(#{node := Self, others := Others, history := History} = Env, #life{tenur
 record_use(#{is_used := true}, Life) -> update_tenure(#{use => used}, Life);
 record_use(#{is_used := false}, Life) -> Life.
 
-report_defeat(#{stateful := true, use := Use}, Life) when Use =/= unused ->
-    emit({state_lost, rival}, Life);
+report_defeat(#{stateful := true, use := Use}, #life{salvages = Salvages} = Life) when Use =/= unused ->
+    Reported = emit({state_lost, rival}, Life),
+    emit(salvage, Reported#life{salvages = Salvages + 1});
 report_defeat(_Empty, Life) ->
     emit(state_found, Life).
 

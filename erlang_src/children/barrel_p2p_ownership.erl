@@ -197,6 +197,8 @@ handle_info({{took, Node, Wanted}, _Monitor, process, _Taker, Reason}, #state{ta
     {noreply, Next#state{has_garbage = true}};
 handle_info({{copies_dropped, Slot}, _Monitor, process, _Pid, _Reason}, State) ->
     {noreply, apply_event(Slot, copies_dropped, State)};
+handle_info({{salvage_ended, Slot}, _Monitor, process, _Pid, _Reason}, State) ->
+    {noreply, apply_event(Slot, salvage_ended, State)};
 handle_info({answers, Node, Answers}, State) ->
     Events = [{Slot, {answer, Node, Round, Answer}} || {{Slot, Round}, Answer} <- Answers],
     {noreply, apply_events(Events, State)};
@@ -326,6 +328,7 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
         node => node(),
         now => barrel_p2p_time:now_ms(),
         others => others(Slot, State),
+        salvagers => barrel_p2p_child_tenure_entries:salvagers(Slot, State#state.entries),
         members => State#state.members,
         referees => fun barrel_p2p_child_referees:choose/0,
         can_start => barrel_p2p_lifecycle:can_start(),
@@ -367,7 +370,9 @@ run_effect({to_runner, discard}, _Slot, Life) ->
 run_effect({to_runner, Message}, _Slot, Life) ->
     map_get(pid, barrel_p2p_child_slot_life:runner(Life)) ! {?MODULE, Message};
 run_effect({access, Access}, _Slot, Life) ->
-    barrel_p2p_child_context:set_access(Access, map_get(flags, barrel_p2p_child_slot_life:runner(Life)));
+    #{pid := Runner, flags := Flags} = barrel_p2p_child_slot_life:runner(Life),
+    ok = barrel_p2p_child_context:set_access(Access, Flags),
+    Runner ! {?MODULE, access_changed};
 run_effect({drop_copies, Nodes, Fence}, Slot, _Life) ->
     Members = lists:filter(fun barrel_p2p_directory:is_member/1, Nodes),
     Request = {release, Slot, Fence, node()},
@@ -384,6 +389,8 @@ run_effect(drop_state, Slot, _Life) ->
     barrel_p2p_child_kept_state:put(Slot, undefined);
 run_effect({state_lost, Cause}, {_, Index}, Life) ->
     barrel_p2p_child_losses:record(barrel_p2p_child_slot_life:set(Life), Index, Cause);
+run_effect(salvage, Slot, Life) ->
+    barrel_p2p_child_losses:start_salvage(barrel_p2p_child_slot_life:set(Life), Slot, {salvage_ended, Slot});
 run_effect(state_found, {_, Index}, Life) ->
     barrel_p2p_child_losses:withdraw(barrel_p2p_child_slot_life:set(Life), Index);
 run_effect({tick_at, Time}, Slot, _Life) ->
@@ -391,7 +398,7 @@ run_effect({tick_at, Time}, Slot, _Life) ->
 
 track_slot(Slot, Before, Life, #state{changed = Changed, active = Active, pace = Pace} = State) ->
     Marked =
-        case barrel_p2p_child_slot_life:tenure(Before) =:= barrel_p2p_child_slot_life:tenure(Life) of
+        case to_published(Before) =:= to_published(Life) of
             true -> State;
             false -> State#state{changed = [Slot | Changed]}
         end,
@@ -446,7 +453,7 @@ end_batch(#state{pace = Before} = State) ->
     {Slots, Pace} = barrel_p2p_child_pace:admit(barrel_p2p_time:now_ms(), Before),
     Next = apply_events([{Slot, may_stop} || Slot <- Slots], State#state{pace = Pace}),
     ok = barrel_p2p_dist_drain:need_channels(handovers, Next#state.active =/= #{}),
-    ok = barrel_p2p_child_tenure_entries:publish(Next#state.changed, fun find_tenure/1, Next#state.entries),
+    ok = barrel_p2p_child_tenure_entries:publish(Next#state.changed, fun find_published/1, Next#state.entries),
     Takes = maps:filtermap(fun start_transfers/2, Next#state.takes),
     maps:foreach(fun send_questions/2, Next#state.questions),
     schedule_sample(Next#state{changed = undefined, takes = Takes, questions = #{}}).
@@ -492,6 +499,11 @@ find_life(Slot) ->
 find_state(Slot) -> barrel_p2p_child_slot_life:state(find_life(Slot)).
 
 find_tenure(Slot) -> barrel_p2p_child_slot_life:tenure(find_life(Slot)).
+
+find_published(Slot) -> to_published(find_life(Slot)).
+
+to_published(Life) ->
+    {barrel_p2p_child_slot_life:tenure(Life), barrel_p2p_child_slot_life:is_salvaging(Life)}.
 
 find_runner(Slot) -> barrel_p2p_child_slot_life:runner(find_life(Slot)).
 

@@ -17,6 +17,10 @@
 %%% In the phase `in_store', a process loads or deletes the key without running `init'.
 %%% {@link handle/3} applies what has happened, and {@link advance/3} takes the next step that the
 %%% partition allows. The process gets one request at a time, so the others outlast its exit.
+%%%
+%%% With `memory', a key whose state no callback has changed runs no request while a rival of the partition
+%%% is known, or its states are on their way. The request would begin a second state, and one of the two
+%%% would be lost.
 -module(barrel_p2p_entity_key).
 
 %% API
@@ -62,6 +66,8 @@
     pid :: pid() | undefined,
     %% with `memory', until the process has started
     saved :: saved(),
+    %% with `memory': that of the state in the process
+    history = initial :: initial | changed,
     %% `saved': the last process has loaded a state, or finished a request
     storage = new :: new | saved | deleted,
     queue = queue:new() :: queue:queue(request()),
@@ -187,13 +193,35 @@ info(#life{pid = Pid, length = Length} = Life) ->
 %%% Steps
 %%%===================================================================
 
-%% @doc Takes the next step, if the key does not wait for its process or a timer.
+%% @doc Takes the next step, if the key does not wait for its process, a timer or a rival.
 -spec advance(order(), spec(), life()) -> life().
-advance({serve, _} = Order, Spec, #life{phase = paused} = Life) ->
-    advance(Order, Spec, command(resume, ready, Life));
-advance({serve, _}, _Spec, #life{phase = ready, length = 0, idle = expired} = Life) ->
+advance({serve, _} = Order, Spec, Life) ->
+    case awaits_rival(Spec, Life) of
+        true -> Life;
+        false -> step(Order, Spec, Life)
+    end;
+advance(Order, Spec, Life) ->
+    step(Order, Spec, Life).
+
+awaits_rival(#{store := memory, flags := Flags}, #life{queue = Queue} = Life) ->
+    case {history(Life), queue:peek(Queue)} of
+        {changed, _} -> false;
+        {initial, empty} -> false;
+        {initial, {value, {adopt, _}}} -> false;
+        {initial, {value, _}} -> barrel_p2p_child_context:access(Flags) =/= open
+    end;
+awaits_rival(_Spec, _Life) ->
+    false.
+
+history(#life{saved = {History, _}}) -> History;
+history(#life{pid = undefined}) -> initial;
+history(#life{history = History}) -> History.
+
+step({serve, _} = Order, Spec, #life{phase = paused} = Life) ->
+    step(Order, Spec, command(resume, ready, Life));
+step({serve, _}, _Spec, #life{phase = ready, length = 0, idle = expired} = Life) ->
     command({after_messages, {stop, {shutdown, idle}}}, stopping, Life);
-advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
+step({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
     case queue:get(Life#life.queue) of
         {call, From, Arrival, Depth, Message} = Request ->
             command({call, max(Depth, Least), From, Arrival, Message}, {busy, Request}, drop_first(Life));
@@ -204,22 +232,22 @@ advance({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) whe
         {_LoadOrAdopt, _} ->
             command({stop, shutdown}, stopping, Life)
     end;
-advance({serve, _} = Order, Spec, #life{phase = down} = Before) ->
+step({serve, _} = Order, Spec, #life{phase = down} = Before) ->
     Life = drop_abandoned(Before),
     case queue:peek(Life#life.queue) of
         {value, {delete, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
         {value, {load, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
         {value, {adopt, Saved}} -> advance(Order, Spec, adopt(Saved, Spec, drop_first(Life)));
         {value, _} -> start_process(starting, Spec, Life);
-        empty -> advance(start, Spec, Life)
+        empty -> step(start, Spec, Life)
     end;
-advance(start, Spec, #life{phase = down, idle = Idle} = Life) when Idle =/= expired ->
+step(start, Spec, #life{phase = down, idle = Idle} = Life) when Idle =/= expired ->
     start_process(starting, Spec, Life);
-advance(pause, _Spec, #life{phase = ready} = Life) ->
+step(pause, _Spec, #life{phase = ready} = Life) ->
     command({after_messages, pause}, pausing, Life);
-advance(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:= paused ->
+step(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:= paused ->
     command({stop, shutdown}, stopping, Life);
-advance(_Order, _Spec, Life) ->
+step(_Order, _Spec, Life) ->
     Life.
 
 adopt({changed, Lost}, Spec, #life{key = Key, saved = {changed, Kept}} = Life) when Lost =/= Kept ->
@@ -235,7 +263,7 @@ command(Command, Phase, #life{pid = Pid} = Life) ->
 
 start_process(Phase, #{start_timeout := Timeout} = Spec, Life) ->
     try spawn_process(Phase, Spec, Life) of
-        Pid -> set_timer(Timeout, Life#life{phase = Phase, pid = Pid})
+        Pid -> set_timer(Timeout, Life#life{phase = Phase, pid = Pid, history = history(Life)})
     catch
         error:system_limit -> handle_exit(Phase, system_limit, Spec, Life)
     end.
@@ -305,6 +333,8 @@ handle({started, Given}, Spec, #life{phase = starting, timer = Timer} = Life) wh
         #life{failure = #{step := start}} -> Started#life{failure = undefined};
         #life{} -> Started
     end;
+handle(changed, _Spec, Life) ->
+    Life#life{history = changed};
 handle({deleted, _}, _Spec, Life) ->
     Life#life{storage = deleted};
 handle(paused, _Spec, #life{phase = pausing} = Life) ->

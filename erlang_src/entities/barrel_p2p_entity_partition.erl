@@ -19,6 +19,7 @@
 %%% sees its orderly exit knows that the request has not run, and sends it to the successor.
 %%%
 %%% The states of a partition that loses to a rival go there, because most keys were not used on both.
+%%% Until they have arrived, the requests to keys without a state wait ({@link barrel_p2p_entity_key}).
 %%% With a store, the winner loads its keys again instead.
 -module(barrel_p2p_entity_partition).
 -behaviour(gen_server).
@@ -113,7 +114,7 @@ init(Spec) ->
     _ = process_flag(trap_exit, true),
     ok = barrel_p2p_entity_spec:ensure_registered(Spec),
     case barrel_p2p_entity_parcel:open(barrel_p2p_child_kept_state:take_over(), Spec) of
-        {ok, #{origin := {From, _}} = Parcel} -> {ok, sync(From, restore(Parcel, Spec))};
+        {ok, #{origin := {From, _}} = Parcel} -> {ok, sync(From, restore(Parcel, add_flags(Spec)))};
         {error, Reason} -> {stop, {shutdown, Reason}}
     end.
 
@@ -266,6 +267,13 @@ note_deletion(_Key, _Event, State) ->
 %%% The start
 %%%===================================================================
 
+%% There is no context after the application has stopped.
+add_flags(Spec) ->
+    case barrel_p2p_child_context:find() of
+        {ok, #{flags := Flags}} -> Spec#{flags => Flags};
+        error -> Spec
+    end.
+
 restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates} = Parcel, Spec) ->
     RestoreKey = fun(Key, Export) ->
         Life = barrel_p2p_entity_key:new(Key, maps:get(Key, States, undefined)),
@@ -354,6 +362,8 @@ handle_runner({probe, Runner}, State) ->
     State#state{runner = Runner};
 handle_runner(serve, State) ->
     advance_all(State#state{mode = serving, has_served = true, runner = undefined});
+handle_runner(access_changed, State) ->
+    poll_move(advance_all(State));
 handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->
     answer_runner(State#state{runner = Runner});
 handle_runner({finish, Kind, Runner}, #state{spec = #{shutdown := Shutdown}} = State) ->

@@ -12,11 +12,11 @@
 %% A partition runs no callback of the user. One that is slower than this counts as having states.
 -define(REPLY_MS, 100).
 
-%% @doc Returns whether the store has the states, or there are none. The states and casts of a partition
-%% that has lost to a rival are sent there.
+%% @doc Returns whether the store has the states, or there are none. With `salvage' it sends the states
+%% and casts of a partition that has lost to the winner, and blocks until they have arrived or are given up.
 -spec handle_loss(
     barrel_p2p_entity_spec:spec(),
-    barrel_p2p_child_losses:cause() | {running, pid()},
+    barrel_p2p_child_losses:cause() | {running, pid()} | salvage,
     barrel_p2p_child_kept_state:kept()
 ) -> boolean().
 handle_loss(#{store := memory}, {running, Partition}, _Kept) ->
@@ -24,8 +24,10 @@ handle_loss(#{store := memory}, {running, Partition}, _Kept) ->
     gen_server:receive_response(Request, ?REPLY_MS) =:= {reply, true};
 handle_loss(Spec, {running, _Partition}, Kept) ->
     handle_loss(Spec, node_stops, Kept);
-handle_loss(#{name := Name, store := Store}, rival, Kept) ->
-    _ = spawn(fun() -> send_to_winner(Name, barrel_p2p_entity_parcel:decode(Kept)) end),
+handle_loss(#{store := Store}, rival, _Kept) ->
+    Store =/= memory;
+handle_loss(#{name := Name, store := Store}, salvage, Kept) ->
+    ok = send_to_winner(Name, barrel_p2p_entity_parcel:decode(Kept)),
     Store =/= memory;
 handle_loss(#{store := Store}, Cause, Kept) when Cause =:= node_stops; Cause =:= resized ->
     case barrel_p2p_entity_parcel:decode(Kept) of
@@ -43,10 +45,20 @@ list_casts(#{keys := Keys}) ->
 list_own_casts(#{origin := {Node, _}, has_served := true} = Parcel) when Node =:= node() -> list_casts(Parcel);
 list_own_casts(#{}) -> [].
 
+%% With three rivals, a partition can lose while the states of another loser are still in its queues.
+list_adoptions(#{keys := Keys}) ->
+    [
+        {Key, {adopt, #{Key => Saved}}}
+     || {Key, {_Status, Requests}} <- maps:to_list(Keys), {adopt, {_, _} = Saved} <- Requests
+    ].
+
 send_to_winner(Name, {ok, #{sample := Sample, keys := Keys, states := States} = Parcel}) ->
     case Sample ++ maps:keys(Keys) ++ maps:keys(States) of
-        [AnyKey | _] -> send(Name, [{AnyKey, {adopt, States}} | list_own_casts(Parcel)]);
-        [] -> ok
+        [AnyKey | _] ->
+            Adoptions = [{AnyKey, {adopt, States}} | list_adoptions(Parcel)],
+            send(Name, Adoptions ++ list_own_casts(Parcel));
+        [] ->
+            ok
     end;
 send_to_winner(_Name, error) ->
     ok.

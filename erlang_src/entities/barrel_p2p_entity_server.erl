@@ -45,6 +45,8 @@
     | {done, {reply, term()} | deferred | noreply}
     | {reply, gen_server:from(), Reply :: term()}
     | paused
+    %% with `memory': a callback has changed a state that was `initial'
+    | changed
     %% `initial': an entity has deleted itself because it is new
     | {deleted, initial | changed}
     %% no further callback changes the state
@@ -573,8 +575,11 @@ dump(State, #entity{module = Module}) ->
 
 write(Dump, #entity{dump = {saved, Dump}} = Entity) ->
     Entity;
-write(Dump, #entity{backend = memory} = Entity) ->
+write(Dump, #entity{backend = memory, history = initial} = Entity) ->
+    ok = notify(changed),
     Entity#entity{dump = {saved, Dump}, history = changed};
+write(Dump, #entity{backend = memory} = Entity) ->
+    Entity#entity{dump = {saved, Dump}};
 write(Dump, #entity{backend = Backend, dump = {unsaved, Dump}} = Entity) ->
     write_to(barrel_p2p_entity_store:for_initial_state(Backend), Dump, Entity);
 write(Dump, #entity{backend = Backend} = Entity) ->

@@ -30,7 +30,9 @@
     %% for `barrel_p2p_child_losses'
     handle_loss := fun(),
     counters := barrel_p2p_entity_stats:counters(),
-    table := ets:table()
+    table := ets:table(),
+    %% only in a partition: the flags of its runner
+    flags => barrel_p2p_child_context:flags()
 }.
 %% At least the part of a spec that each key has.
 -type shared() :: #{store := barrel_p2p_entity:store(), table := ets:table(), _ => _}.
