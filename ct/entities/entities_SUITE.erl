@@ -39,6 +39,8 @@ groups() ->
         ]},
         {faults, [sequence], [
             after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it,
+            after_a_netsplit_a_key_without_a_state_waits_for_that_of_the_loser,
+            a_loser_that_becomes_unreachable_holds_up_no_key,
             with_a_map_a_read_in_a_netsplit_hides_no_update,
             with_a_map_kills_lose_no_acknowledged_update
         ]}
@@ -219,6 +221,23 @@ after_a_netsplit_each_key_has_the_state_of_the_side_that_changed_it(Config) ->
     ?assertEqual([old, old, drawn, new, 0], run(Config, B, Read)),
     await_equal(Config, B, fun() -> call(busy, get) end, 2).
 
+after_a_netsplit_a_key_without_a_state_waits_for_that_of_the_loser(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    Loser = heal_with_suspended_loser(Config),
+    _ = run(Config, B, fun() -> [cast(Key, add) || Key <- [untouched, read]] end),
+    ?assertEqual(2, run(Config, B, fun() -> call(changed, add) end)),
+    ok = run(Config, A, fun() -> sys:resume(Loser) end),
+    ?assertEqual([8, 8, 2], run(Config, B, fun() -> [call(Key, get) || Key <- [untouched, read, changed]] end)).
+
+a_loser_that_becomes_unreachable_holds_up_no_key(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    Loser = heal_with_suspended_loser(Config),
+    ok = run(Config, B, fun() -> cast(untouched, add) end),
+    cut_off_first(Config),
+    ?assertEqual(1, run(Config, B, fun() -> call(untouched, get) end)),
+    ok = run(Config, A, fun() -> sys:resume(Loser) end),
+    heal(Config).
+
 with_a_map_a_read_in_a_netsplit_hides_no_update(Config) ->
     [A, B, _] = ?config(nodes, Config),
     _ = [start(Config, Node, #{store => open_map(Config, Node)}) || Node <- [A, B]],
@@ -291,6 +310,28 @@ cut_off_first(Config) ->
 heal(Config) ->
     ok = ?CLUSTER:heal(?config(cluster, Config)),
     ok = ?CLUSTER:await_members(?config(cluster, Config), ?WAIT_MS).
+
+%% Returns the partition of the first node, which has lost and cannot stop. Each of its keys has the state 7.
+heal_with_suspended_loser(Config) ->
+    [A, B, _] = ?config(nodes, Config),
+    ?assertEqual(#{}, drain(Config, B, #{})),
+    start(Config, A, #{partitions => 1}),
+    _ = run(Config, A, fun() -> [call(Key, {set, 7}) || Key <- [untouched, read, changed]] end),
+    start(Config, B, #{partitions => 1}),
+    cut_off_first(Config),
+    ?assertEqual([0, 1], run(Config, B, fun() -> [call(read, get), call(changed, add)] end)),
+    Loser = run(Config, A, fun() ->
+        {ok, Gate} = barrel_p2p_child_admission:find({ring, name(), 1}, 0),
+        barrel_p2p_child_admission:child(Gate)
+    end),
+    ok = run(Config, A, fun() -> sys:suspend(Loser) end),
+    heal(Config),
+    ReadState = fun() ->
+        Slot = barrel_p2p_child_slots:slot({ring, name(), 1}, 0),
+        barrel_p2p_child_slot_life:state(barrel_p2p_child_slots:get_life(Slot))
+    end,
+    await_equal(Config, A, ReadState, lost),
+    Loser.
 
 open_map(Config, Node) ->
     run(Config, Node, fun() -> {ok, _} = barrel_p2p_map:new(name()), {map, name()} end).
