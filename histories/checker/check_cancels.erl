@@ -35,10 +35,18 @@ list_absent(Host, From, To, #history{lives = Lives} = History) ->
     end,
     Missing = [
         check_timeline:life_at(Other, Exit, Lives)
-     || #fault{hosts = [Other], from = Exit} <- check_timeline:find([missing], From, To, History)
+     || #fault{hosts = [Other], from = Exit} <- find_missing(From, To, History)
     ],
     Silent = [Life || Life <- Missing, not check_absences:has_evidence({Life#life.to, Life}, [Own], History)],
     lists:usort(lists:filter(IsApart, Lives) ++ Silent).
+
+%% The members learn of the return of a node only when its new VM has met them.
+find_missing(From, To, #history{lives = Lives} = History) ->
+    Booting = [
+        check_timeline:find([missing], [Host], Start - 1, Start, History)
+     || #life{host = Host, from = Start, met = Met, to = Exit} <- Lives, Start =< From, From < min(Met, Exit)
+    ],
+    lists:append([check_timeline:find([missing], From, To, History) | Booting]).
 
 %% The previous release does not tell other nodes the quorum of its worker.
 has_released(From, To, #history{lives = Lives}) ->
