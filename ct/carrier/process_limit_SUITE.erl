@@ -12,7 +12,8 @@
 %% Cases
 -export([
     an_awake_channel_stays_awake_and_the_application_runs_on/1,
-    a_wake_waits_at_either_end/1
+    a_wake_waits_at_either_end/1,
+    a_stream_is_refused_at_either_end/1
 ]).
 
 -define(SOON, 30000).
@@ -23,7 +24,8 @@ suite() ->
 all() ->
     [
         an_awake_channel_stays_awake_and_the_application_runs_on,
-        a_wake_waits_at_either_end
+        a_wake_waits_at_either_end,
+        a_stream_is_refused_at_either_end
     ].
 
 an_awake_channel_stays_awake_and_the_application_runs_on(Config) ->
@@ -66,6 +68,29 @@ a_wake_waits_at_either_end(Config) ->
     end,
     [ok, ok] = cluster:parallel([fun() -> cluster:run(Full, fun at_limit/1, [Accept]) end, Send]),
     sleeping:assert_delivered(Peer, Full).
+
+a_stream_is_refused_at_either_end(Config) ->
+    [Full, Peer] = Nodes = start(Config, 60),
+    ok = sleeping:assert_survived(Full, Peer),
+    Accept = fun() -> barrel_p2p_streams:register_acceptor(<<"t">>, spawn(timer, sleep, [infinity])) end,
+    [ok = cluster:run(Node, Accept) || Node <- Nodes],
+    Read = fun() ->
+        {ok, Stream} = barrel_p2p_streams:open(<<"t">>, Full, #{active => false}),
+        barrel_p2p_streams:recv(Stream, 0, ?SOON)
+    end,
+    Server = cluster:call(Full, erlang, whereis, [barrel_p2p_streams]),
+    Results = cluster:run(Full, fun() ->
+        {ok, Stream} = barrel_p2p_streams:open(<<"t">>, Peer),
+        at_limit(fun() ->
+            [
+                barrel_p2p_streams:open(<<"t">>, Peer),
+                barrel_p2p_streams:controlling_process(Stream, Server),
+                erpc:call(Peer, Read)
+            ]
+        end)
+    end),
+    ?assertEqual([{error, system_limit}, {error, system_limit}, {error, {reset, 16#ffffffff}}], Results),
+    ?assertEqual(Server, cluster:call(Full, erlang, whereis, [barrel_p2p_streams])).
 
 %%%===================================================================
 %%% Helpers

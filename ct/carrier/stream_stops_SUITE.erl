@@ -17,6 +17,8 @@
     a_stop_cuts_and_logs_what_is_not_read/1,
     an_unreachable_peer_holds_up_neither_a_drain_nor_a_stop/1,
     a_link_that_ends_during_a_stop_is_logged/1,
+    a_stop_waits_for_a_fin_that_has_not_arrived/1,
+    a_stop_logs_a_fin_that_never_arrives/1,
     a_halt_reports_what_it_cuts/1
 ]).
 
@@ -38,6 +40,8 @@ all() ->
         a_stop_cuts_and_logs_what_is_not_read,
         an_unreachable_peer_holds_up_neither_a_drain_nor_a_stop,
         a_link_that_ends_during_a_stop_is_logged,
+        a_stop_waits_for_a_fin_that_has_not_arrived,
+        a_stop_logs_a_fin_that_never_arrives,
         a_halt_reports_what_it_cuts
     ].
 
@@ -47,7 +51,8 @@ all() ->
 
 sigterm_waits_for_late_readers(Config) ->
     {Sender, Reader, Log} = start_pair(Config, #{}),
-    Ends = [{close, fin}, {fin, fin}, {{exit, shutdown}, fin}, {{exit, crash}, ?CUT}],
+    Ends = [{close, fin}, {fin, fin}, {{exit, normal}, fin}] ++
+        [{{exit, Reason}, ?CUT} || Reason <- [shutdown, crash]],
     Many = Ends ++ lists:duplicate(30, {close, fin}),
     Streams = [send(Sender, Reader, ?LARGE, How) || {How, _} <- Many],
     Idle = send(Sender, Reader, 10, stay_open),
@@ -109,6 +114,24 @@ a_link_that_ends_during_a_stop_is_logged(Config) ->
     ok = cluster:await_exit(Sender, ?WAIT_MS),
     assert_entry(Log, Reader, ?LARGE - ?WINDOW, ["has cut"]).
 
+%% The owner stays, as if it waited for a receipt. All data fits into the window.
+a_stop_waits_for_a_fin_that_has_not_arrived(Config) ->
+    {Sender, Reader, Log} = start_pair(Config, #{env => [{suspect_timeout_ms, ?WAIT_MS}]}),
+    Stream = send_fin_to_paused(Sender, Reader),
+    ok = cluster:signal(Sender, "TERM"),
+    ok = await_delivery(Sender),
+    ok = cluster:signal(Reader, "CONT"),
+    ok = cluster:await_exit(Sender, ?WAIT_MS),
+    ?assertEqual([{1010, fin}], read(Reader, [Stream])),
+    ?assertEqual([], list_entries(Log)).
+
+a_stop_logs_a_fin_that_never_arrives(Config) ->
+    {Sender, Reader, Log} = start_pair(Config, #{}),
+    _ = send_fin_to_paused(Sender, Reader),
+    ok = cluster:stop(Sender, sigterm),
+    ok = cluster:signal(Reader, "CONT"),
+    assert_entry(Log, Reader, 0, ["has cut"]).
+
 a_halt_reports_what_it_cuts(Config) ->
     Cluster = ?config(cluster, Config),
     Reader = start_reader(Cluster, #{}),
@@ -154,6 +177,15 @@ send(Sender, Reader, Bytes, How) ->
     Stream = accept(Reader),
     Waiting = fun() -> map_get(waiting, barrel_p2p_streams:info(Stream)) end,
     true = cluster:await_equal(Reader, Waiting, min(Bytes, ?WINDOW), ?WAIT_MS),
+    Stream.
+
+send_fin_to_paused(Sender, Reader) ->
+    Stream = send(Sender, Reader, 10, stay_open),
+    ok = cluster:signal(Reader, "STOP"),
+    ok = cluster:run(Sender, fun() ->
+        [#{stream := Out}] = barrel_p2p_streams:list(),
+        barrel_p2p_streams:send(Out, binary:copy(<<7>>, 1000), fin)
+    end),
     Stream.
 
 accept(Reader) ->

@@ -25,6 +25,10 @@
     a_crash_of_the_owner_is_a_reset_after_the_data/1,
     an_orderly_end_is_fin_after_the_data/1,
     a_shutdown_during_a_send_is_a_reset/1,
+    a_stream_that_waits_in_the_mailbox_of_its_acceptor_is_reset/1,
+    a_stream_whose_acceptor_has_just_gone_is_reset/1,
+    stalled_readers_share_one_bound/1,
+    one_stream_too_many_is_refused/1,
     only_the_exit_of_the_current_owner_counts/1,
     a_watcher_ends_with_its_stream/1,
     the_exit_reason_counts_without_the_application/1,
@@ -66,11 +70,15 @@ groups() ->
             a_crash_of_the_owner_is_a_reset_after_the_data,
             an_orderly_end_is_fin_after_the_data,
             a_shutdown_during_a_send_is_a_reset,
+            a_stream_that_waits_in_the_mailbox_of_its_acceptor_is_reset,
+            a_stream_whose_acceptor_has_just_gone_is_reset,
             only_the_exit_of_the_current_owner_counts,
             a_watcher_ends_with_its_stream,
             the_exit_reason_counts_without_the_application,
             unread_data_is_not_reported_as_delivered,
             a_thousand_streams_at_once,
+            stalled_readers_share_one_bound,
+            one_stream_too_many_is_refused,
             busy_streams_all_make_progress,
             a_busy_peer_blocks_no_other_peer,
             an_unread_channel_blocks_no_stream,
@@ -268,11 +276,16 @@ a_stream_ends_with_its_owner(Config) ->
     {_, {opened, _, A}} = next_event(Acceptor),
     ok = in(Opener, fun() -> barrel_p2p_streams:send(Stream, <<"last words">>) end),
     true = cluster:call(A, erlang, exit, [Pid, shutdown]),
-    ?assertEqual([{data, <<"last words">>}, fin, {closed, normal}], [element(2, next_event(Acceptor)) || _ <- [1, 2, 3]]).
+    ?assertEqual([{data, <<"last words">>}, ?CRASHED], [element(2, next_event(Acceptor)) || _ <- [1, 2]]).
 
 %% The reader begins after the exit, when most of a large write still waits for its window.
 a_crash_of_the_owner_is_a_reset_after_the_data(Config) ->
-    Exits = [fun(_) -> exit(disk_error) end, fun(_) -> exit(self(), kill) end],
+    Exits = [
+        fun(_) -> exit(disk_error) end,
+        fun(_) -> exit(self(), kill) end,
+        fun(_) -> exit(shutdown) end,
+        fun(_) -> exit({shutdown, done}) end
+    ],
     [
         ?assertEqual({Bytes, ?CRASHED}, write_and_exit(connect(Config, Side), Bytes, Exit))
      || Side <- [opener, acceptor], Bytes <- [0, 10, 3_000_000], Exit <- Exits
@@ -281,8 +294,7 @@ a_crash_of_the_owner_is_a_reset_after_the_data(Config) ->
 an_orderly_end_is_fin_after_the_data(Config) ->
     Exits = [
         fun(_) -> exit(normal) end,
-        fun(_) -> exit(shutdown) end,
-        fun(_) -> exit({shutdown, done}) end,
+        fun(Stream) -> exit({shutdown, barrel_p2p_streams:close(Stream)}) end,
         fun(_) -> erpc:execute_call(make_ref(), erlang, node, []) end,
         fun(Stream) -> exit({crash, barrel_p2p_streams:close(Stream)}) end,
         fun(Stream) -> exit({crash, barrel_p2p_streams:send(Stream, [], fin)}) end
@@ -303,12 +315,36 @@ a_shutdown_during_a_send_is_a_reset(Config) ->
     end,
     GivesUp = fun(Stream) ->
         {error, timeout} = barrel_p2p_streams:send(Stream, <<"more">>, 0),
-        exit(shutdown)
+        exit(normal)
     end,
     [
         ?assertEqual({10_000_000, End}, write_and_exit(connect(Config, opener), 10_000_000, Exit))
      || {Exit, End} <- [{Blocks, ?CRASHED}, {GivesUp, fin}]
     ].
+
+%% The opener must not take it for an empty answer, also after a normal exit.
+a_stream_that_waits_in_the_mailbox_of_its_acceptor_is_reset(Config) ->
+    Exit = fun(Active, Reason) ->
+        {{_, Opener}, {B, {_, Pid} = Acceptor}} = pair(Config, #{active => Active}),
+        Stream = open(Opener, B),
+        HasMail = fun() -> process_info(Pid, message_queue_len) =:= {message_queue_len, 1} end,
+        true = cluster:await(B, HasMail, ?SOON),
+        exit_in(Acceptor, fun() -> exit(Reason) end),
+        ?assertEqual({Stream, ?CRASHED}, next_event(Opener))
+    end,
+    [Exit(Active, Reason) || Active <- [true, false], Reason <- [normal, shutdown]].
+
+a_stream_whose_acceptor_has_just_gone_is_reset(Config) ->
+    {{_, Opener}, {B, {_, Pid}}} = pair(Config, #{}),
+    ok = cluster:call(B, sys, suspend, [barrel_p2p_streams]),
+    true = cluster:call(B, erlang, exit, [Pid, kill]),
+    HasMail = fun() ->
+        process_info(whereis(barrel_p2p_streams), message_queue_len) =/= {message_queue_len, 0}
+    end,
+    true = cluster:await(B, HasMail, ?SOON),
+    Stream = open(Opener, B),
+    ok = cluster:call(B, sys, resume, [barrel_p2p_streams]),
+    ?assertEqual({Stream, ?CRASHED}, next_event(Opener)).
 
 only_the_exit_of_the_current_owner_counts(Config) ->
     lists:foreach(
@@ -322,7 +358,7 @@ only_the_exit_of_the_current_owner_counts(Config) ->
             Exit = fun(_) -> exit(Second) end,
             ?assertEqual({10, End}, write_and_exit({{Next, Stream}, Reader}, 10, Exit))
         end,
-        [{normal, crash, ?CRASHED}, {crash, normal, fin}]
+        [{normal, crash, ?CRASHED}, {normal, shutdown, ?CRASHED}, {shutdown, normal, fin}, {crash, normal, fin}]
     ),
     PassToDead = fun(Stream) ->
         {Pid, Monitor} = spawn_monitor(fun() -> ok end),
@@ -361,11 +397,11 @@ the_exit_reason_counts_without_the_application(Config) ->
     ok = cluster:stop(Plain, halt).
 
 unread_data_is_not_reported_as_delivered(Config) ->
-    {{_, Writer}, {B, {_, Pid} = Reader}} = pair(Config, #{active => false}),
+    {{_, Writer}, {B, Reader}} = pair(Config, #{active => false}),
     Stream = open(Writer, B),
-    _ = next_event(Reader),
+    {Other, _} = next_event(Reader),
     ok = in(Writer, fun() -> barrel_p2p_streams:send(Stream, binary:copy(<<7>>, 3_000_000), fin) end),
-    true = cluster:call(B, erlang, exit, [Pid, shutdown]),
+    ok = in(Reader, fun() -> barrel_p2p_streams:close(Other) end),
     ?assertEqual([fin, {closed, unread}], [element(2, next_event(Writer)) || _ <- [1, 2]]).
 
 a_thousand_streams_at_once(Config) ->
@@ -387,6 +423,49 @@ a_thousand_streams_at_once(Config) ->
     ),
     ok = in(Opener, fun() -> lists:foreach(fun barrel_p2p_streams:close/1, Streams) end),
     [await_no_streams(N) || N <- [A, B]].
+
+%% Each reader takes enough to widen its window, and then stops.
+stalled_readers_share_one_bound(Config) ->
+    {{_, Writer}, {B, Reader}} = pair(Config, #{active => false}),
+    Take = fun
+        Take(_Stream, Left) when Left =< 0 ->
+            ok;
+        Take(Stream, Left) ->
+            {ok, Data} = barrel_p2p_streams:recv(Stream, 0, ?SOON),
+            Take(Stream, Left - byte_size(Data))
+    end,
+    Stall = fun(_) ->
+        Out = open(Writer, B),
+        {In, _} = next_event(Reader),
+        ok = in(Writer, fun() ->
+            barrel_p2p_streams:send(Out, lists:duplicate(200, binary:copy(<<7>>, 100_000)))
+        end),
+        ok = in(Reader, fun() -> Take(In, 4_000_000) end)
+    end,
+    lists:foreach(Stall, lists:seq(1, 60)),
+    Waiting = cluster:run(B, fun() -> [Bytes || #{waiting := Bytes} <- barrel_p2p_streams:list()] end),
+    ?assertEqual(60, length(Waiting)),
+    ?assert(lists:sum(Waiting) =< 4 * cluster:call(B, barrel_p2p_config, get, [receive_window])),
+    ok = in(Reader, fun() -> reset_all() end).
+
+one_stream_too_many_is_refused(Config) ->
+    {{A, Opener}, {B, Acceptor}} = pair(Config, #{}),
+    Open = fun() -> barrel_p2p_streams:open(?TAG, B, #{timeout => ?SOON}) end,
+    Fill = fun Fill(Count) ->
+        case Open() of
+            {ok, _} -> Fill(Count + 1);
+            Error -> {Count, Error}
+        end
+    end,
+    First = open(Opener, B),
+    {Other, _} = next_event(Acceptor),
+    ?assertEqual({16383, {error, too_many_streams}}, in(Opener, fun() -> Fill(0) end)),
+    ?assertEqual(pong, cluster:ping(A, B)),
+    true = cluster:call(A, erlang, disconnect_node, [B]),
+    ok = in(Acceptor, fun() -> barrel_p2p_streams:reset(Other, 1) end),
+    ?assertEqual({First, {reset, 1}}, next_event(Opener)),
+    ?assertEqual({1, {error, too_many_streams}}, in(Opener, fun() -> Fill(0) end)),
+    ok = in(Opener, fun() -> reset_all() end).
 
 %% Eight writers send continuously. All make progress, and so does a channel on the same link.
 busy_streams_all_make_progress(Config) ->
@@ -615,6 +694,10 @@ count_bytes(Stream, Count) ->
         {ok, Data} -> count_bytes(Stream, Count + byte_size(Data));
         {error, End} -> {Count, End}
     end.
+
+reset_all() ->
+    Reset = fun(#{stream := Stream}) -> barrel_p2p_streams:reset(Stream, 0) end,
+    lists:foreach(Reset, barrel_p2p_streams:list()).
 
 drain() ->
     _ = next(infinity),

@@ -28,6 +28,7 @@
     a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
     a_released_reader_gets_the_data_of_a_crashed_writer_without_fin/1,
+    both_versions_exchange_half_closed_streams/1,
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
     jobs_share_a_queue_with_a_released_worker/1,
@@ -69,6 +70,7 @@ all() ->
         a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
         a_blocked_receiver_loses_no_bulk_of_a_released_sender,
         a_released_reader_gets_the_data_of_a_crashed_writer_without_fin,
+        both_versions_exchange_half_closed_streams,
         a_released_receiver_gets_bulk_and_mixed_messages_in_order,
         both_versions_share_groups_leaders_partitions_and_reminders,
         jobs_share_a_queue_with_a_released_worker,
@@ -414,6 +416,37 @@ a_released_reader_gets_the_data_of_a_crashed_writer_without_fin(Config) ->
         Read(0)
     end),
     ?assertEqual({3_000_000, {reset, 16#FFFFFFFF}}, Result).
+
+%% The streams compete for their windows. A notice would end the stream of a released node.
+both_versions_exchange_half_closed_streams(Config) ->
+    [Old, New] = start_pair(Config),
+    Count = fun Count(Stream, Bytes) ->
+        case barrel_p2p_streams:recv(Stream, 0, ?WAIT_MS) of
+            {ok, Data} -> Count(Stream, Bytes + byte_size(Data));
+            {error, fin} -> Bytes
+        end
+    end,
+    Serve = fun Serve() ->
+        receive
+            {barrel_p2p_stream, In, {opened, _, _}} ->
+                _ = spawn(fun() -> barrel_p2p_streams:send(In, <<(Count(In, 0)):32>>, fin) end),
+                Serve()
+        end
+    end,
+    Accept = fun() -> barrel_p2p_streams:register_acceptor(<<"file">>, spawn(Serve), #{active => false}) end,
+    Upload = fun(Peer) ->
+        {ok, Out} = barrel_p2p_streams:open(<<"file">>, Peer, #{active => false}),
+        ok = barrel_p2p_streams:send(Out, lists:duplicate(200, binary:copy(<<7>>, 100_000)), fin),
+        barrel_p2p_streams:recv(Out, 4, ?WAIT_MS)
+    end,
+    lists:foreach(
+        fun({From, To}) ->
+            ok = cluster:run(To, Accept),
+            Uploads = lists:duplicate(20, fun() -> cluster:run(From, Upload, [To]) end),
+            ?assertEqual([{ok, <<20_000_000:32>>}], lists:usort(cluster:parallel(Uploads)))
+        end,
+        [{Old, New}, {New, Old}]
+    ).
 
 %% Each part runs in both directions.
 both_versions_share_groups_leaders_partitions_and_reminders(Config) ->

@@ -1177,7 +1177,7 @@ stream_close(_Pipe) -> not_loaded().
 -spec stream_reset(pipe(), Code :: 0..16#ffffffff) -> ok.
 stream_reset(_Pipe, _Code) -> not_loaded().
 
-%% @doc The key `delivery' is `open', or `sending' while the owner waits in a send. When this
+%% @doc The key `delivery' is `open', or `unused' until the acceptor uses the stream. When this
 %% direction has ended it is `{pending, UnsentBytes}', and finally `done' or `{lost, UnsentBytes}'.
 -spec stream_info(pipe()) -> map().
 stream_info(_Pipe) -> not_loaded().

@@ -57,7 +57,7 @@ find_failure(Stream) ->
 
 %% The watcher of an owner that has just exited may not have closed its stream yet.
 read_delivery(#{delivery := Delivery, owner := Owner, queued := Bytes}) when
-    Delivery =:= open; Delivery =:= sending
+    Delivery =:= open; Delivery =:= unused
 ->
     case is_process_alive(Owner) of
         true -> open;

@@ -3,7 +3,7 @@
 %%%
 %%% @doc The process that waits for the exit of a stream's owner, because a NIF gets no exit reason.
 %%%
-%%% After an orderly exit the watcher closes the stream. The NIF monitors the watcher, and aborts a
+%%% After a normal exit the watcher closes the stream. The NIF monitors the watcher, and aborts a
 %%% stream that is still open when the watcher exits. Streams also work without the application, so
 %%% the watcher has no supervisor.
 -module(barrel_p2p_stream_watcher).
@@ -14,8 +14,11 @@
 -export([init/3, handle_message/2]).
 
 %% @doc Starts a watcher for `barrel_p2p_nif:stream_owner/4'. Returns when it monitors `Owner'.
--spec start(barrel_p2p_nif:pipe(), Owner :: pid()) -> pid().
+-spec start(barrel_p2p_nif:pipe(), Owner :: pid()) -> {ok, pid()} | {error, system_limit}.
 start(Stream, Owner) ->
+    barrel_p2p_spawn:if_possible(fun() -> spawn_watcher(Stream, Owner) end).
+
+spawn_watcher(Stream, Owner) ->
     Ref = make_ref(),
     %% With a high priority, the close precedes what others do about the exit, such as a halt.
     Watcher = spawn_opt(?MODULE, init, [{self(), Ref}, Stream, Owner], [{priority, high}]),
@@ -39,19 +42,18 @@ init({Caller, Ref}, Stream, Owner) ->
 handle_message(Stream, Owner) ->
     receive
         {'DOWN', _, process, Owner, normal} -> close_if_owned(Stream, Owner);
-        {'DOWN', _, process, Owner, shutdown} -> close_if_owned(Stream, Owner);
-        {'DOWN', _, process, Owner, {shutdown, _}} -> close_if_owned(Stream, Owner);
         %% A function that `erpc' or `rpc' has run exits with its result.
         {'DOWN', _, process, Owner, {Ref, return, _}} when is_reference(Ref) -> close_if_owned(Stream, Owner);
-        {'DOWN', _, process, Owner, _Crash} -> ok;
+        %% That includes `shutdown', with which a supervisor interrupts the owner.
+        {'DOWN', _, process, Owner, _Abnormal} -> ok;
         {barrel_p2p, Stream, released} -> ok;
         _Other -> erlang:hibernate(?MODULE, handle_message, [Stream, Owner])
     end.
 
-%% A supervisor may end the owner in the middle of a send. The reader then lacks that data.
+%% An acceptor may exit before it has seen a stream. `fin' would then look like an empty answer.
 close_if_owned(Stream, Owner) ->
     case barrel_p2p_nif:stream_info(Stream) of
-        #{delivery := sending} -> ok;
+        #{delivery := unused} -> ok;
         #{owner := Owner} -> barrel_p2p_nif:stream_close(Stream);
         #{} -> ok
     end.

@@ -37,15 +37,15 @@
 %%% {barrel_p2p_stream, Stream, {data, Binary}}
 %%% {barrel_p2p_stream, Stream, fin}                   the other side sends no more data
 %%% {barrel_p2p_stream, Stream, passive}               the count of {active, N} has reached zero
-%%% {barrel_p2p_stream, Stream, {reset, Code}}         ended: the other side called reset/2, or crashed
+%%% {barrel_p2p_stream, Stream, {reset, Code}}         ended: by reset/2, or by an abnormal exit of the other owner
 %%% {barrel_p2p_stream, Stream, {closed, Reason}}      ended: normal, or the cause of the failure
 %%% </pre>
 %%%
-%%% Each side ends its own direction by passing `fin' to {@link send/3}. {@link close/1} or the exit of the owner ends both
+%%% Each side ends its own direction by passing `fin' to {@link send/3}. {@link close/1} or a normal exit of the owner ends both
 %%% directions, and data already sent is still delivered. The side that closes receives no further messages.
-%%% If the owner exits before its direction has ended, with a reason other than `normal', `shutdown' or
-%%% `{shutdown, _}', the other side gets the data and then `{reset, 16#ffffffff}' in place of `fin'.
-%%% That also holds for any reason if the owner exits while it waits in a send.
+%%% If the owner exits before its direction has ended, with any other reason, the other side gets the data and then
+%%% `{reset, 16#ffffffff}' in place of `fin'. That includes `shutdown' and `{shutdown, _}', so call {@link close/1}
+%%% before such an exit if the data is complete. A stream that its acceptor has never used is reset by any exit.
 %%%
 %%% The server of this module tracks the acceptors and hands incoming streams to them. No data passes through it.
 -module(barrel_p2p_streams).
@@ -112,6 +112,8 @@
 -define(MAX_LENGTH, 16#4000000).
 %% Larger reads run on a dirty scheduler.
 -define(LARGE, 1048576).
+%% The reset code that also follows an abnormal exit of the owner.
+-define(ABORTED, 16#ffffffff).
 
 %%%===================================================================
 %%% Acceptors
@@ -164,10 +166,14 @@ open(Tag, Node) ->
 %% <li>`{connect, Reason}': `Node' was not reached.</li>
 %% <li>`{auth, Reason}': one of the two nodes refused the other.</li>
 %% <li>`draining': this node is draining ({@link barrel_p2p:drain/1}).</li>
+%% <li>`too_many_streams': this node has opened 16,384 streams to `Node' that have not ended.</li>
+%% <li>`system_limit': this VM is at its process limit, and each stream needs a process.</li>
 %% <li>`bad_tag', `timeout'.</li>
 %% </ul>
 -spec open(tag(), node(), barrel_p2p:or_list(#{priority => 0..255, timeout => pos_integer(), active => active()})) ->
-    {ok, stream()} | {error, no_acceptor | timeout | bad_tag | draining | {connect, term()} | {auth, term()} | term()}.
+    {ok, stream()}
+    | {error, no_acceptor | timeout | bad_tag | draining | too_many_streams | system_limit}
+    | {error, {connect, term()} | {auth, term()} | term()}.
 open(Tag, Node, Given) when is_atom(Node) ->
     Subject = {"barrel_p2p_streams:open", [active, priority, timeout]},
     Options = barrel_p2p_options:warn_unknown(Subject, Given),
@@ -198,8 +204,10 @@ open(Endpoint, Tag, Node, Options) ->
     case barrel_p2p_dial:open(Node, Open, fun() -> max(1, remaining_ms(Deadline)) end) of
         {ok, Stream, _Peer} ->
             ok = barrel_p2p_nif:stream_priority(Stream, Priority),
-            ok = set_owner(Stream, self(), [], Active),
-            {ok, Stream};
+            case set_first_owner(Stream, self(), [], Active) of
+                ok -> {ok, Stream};
+                {error, system_limit} -> {error, system_limit}
+            end;
         {error, no_secret} ->
             {error, {auth, no_secret}};
         {error, {no_address, _} = Reason} ->
@@ -283,20 +291,34 @@ setopts(Stream, Options) ->
     ).
 
 %% @doc Makes the local process `Pid' the owner. Messages of the stream in the caller's mailbox are forwarded first, so
-%% their order is kept. Returns `{error, not_owner}' if the caller is not the owner.
--spec controlling_process(stream(), pid()) -> ok | {error, not_owner}.
+%% their order is kept. Returns `{error, not_owner}' if the caller is not the owner, and `{error, system_limit}'
+%% at the process limit of the VM. The owner then stays the same.
+-spec controlling_process(stream(), pid()) -> ok | {error, not_owner | system_limit}.
 controlling_process(Stream, Pid) when is_pid(Pid), node(Pid) =:= node() ->
     case barrel_p2p_nif:stream_info(Stream) of
         #{owner := Owner} when Owner =/= self() ->
             {error, not_owner};
         _ ->
-            {ok, Active} = barrel_p2p_nif:stream_active(Stream, held),
-            set_owner(Stream, Pid, flush_events(Stream), Active)
+            change_owner(Stream, Pid)
     end.
 
-set_owner(Stream, Owner, Events, Active) ->
-    Watcher = barrel_p2p_stream_watcher:start(Stream, Owner),
-    barrel_p2p_nif:stream_owner(Stream, {Owner, Watcher}, Events, Active).
+change_owner(Stream, Owner) ->
+    case barrel_p2p_stream_watcher:start(Stream, Owner) of
+        {ok, Watcher} ->
+            {ok, Active} = barrel_p2p_nif:stream_active(Stream, held),
+            barrel_p2p_nif:stream_owner(Stream, {Owner, Watcher}, flush_events(Stream), Active);
+        {error, system_limit} ->
+            {error, system_limit}
+    end.
+
+set_first_owner(Stream, Owner, Events, Active) ->
+    case barrel_p2p_stream_watcher:start(Stream, Owner) of
+        {ok, Watcher} ->
+            ok = barrel_p2p_nif:stream_owner(Stream, {Owner, Watcher}, Events, Active);
+        {error, system_limit} ->
+            ok = reset(Stream, ?ABORTED),
+            {error, system_limit}
+    end.
 
 flush_events(Stream) ->
     receive
@@ -401,15 +423,8 @@ handle_cast(Message, State) ->
 %% @private
 -spec handle_info(term(), map()) -> {noreply, map()}.
 handle_info({barrel_p2p, _Endpoint, {opened, Stream, Tag, #{name := Name}}}, State) ->
-    _ =
-        case ets:lookup(?TABLE, Tag) of
-            [{Tag, Pid, Active}] ->
-                %% Safe to create the atom: the peer has proven the cluster secret.
-                Opened = {opened, Tag, binary_to_atom(Name)},
-                set_owner(Stream, Pid, [Opened], Active);
-            [] ->
-                barrel_p2p_nif:stream_close(Stream)
-        end,
+    %% Safe to create the atom: the peer has proven the cluster secret.
+    ok = pass_to_acceptor(Stream, Tag, binary_to_atom(Name)),
     {noreply, State};
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, State) ->
     case maps:take(Monitor, State) of
@@ -422,6 +437,24 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, State) ->
 handle_info(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
+
+pass_to_acceptor(Stream, Tag, Node) ->
+    case ets:lookup(?TABLE, Tag) of
+        [{Tag, Pid, Active}] ->
+            case set_first_owner(Stream, Pid, [{opened, Tag, Node}], Active) of
+                ok -> ok;
+                {error, system_limit} -> log_process_limit(Tag, Node)
+            end;
+        [] ->
+            reset(Stream, ?ABORTED)
+    end.
+
+log_process_limit(Tag, Node) ->
+    barrel_p2p_log:report(warning, "a stream was reset, because this VM is at its process limit", #{
+        peer => Node,
+        tag => Tag,
+        remedy => <<"raise the limit with the flag +P; each stream needs a process">>
+    }).
 
 demonitor_tag(Tag, State) ->
     Monitors = [Monitor || {Monitor, T} <- maps:to_list(State), T =:= Tag],

@@ -33,7 +33,7 @@ pub(crate) mod atoms {
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams
         barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened,
-        open, sending, pending, done,
+        open, unused, pending, done, too_many_streams,
         // gossip
         dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
         member, member_gone, questioned, reported_dead, hidden,
@@ -255,6 +255,7 @@ pub(crate) fn open_error<'a>(env: Env<'a>, error: &OpenError) -> Term<'a> {
         OpenError::OlderRelease => (atoms::auth(), atoms::older_release()).encode(env),
         OpenError::Link(end) => (atoms::connect(), link_end(env, end)).encode(env),
         OpenError::NoAcceptor => atoms::no_acceptor().encode(env),
+        OpenError::TooManyStreams => atoms::too_many_streams().encode(env),
         OpenError::Timeout => atoms::timeout().encode(env),
         OpenError::Handshake(cause) => {
             (atoms::connect(), (atoms::handshake(), text(env, cause))).encode(env)

@@ -137,6 +137,7 @@ fn stream_active<'a>(
     let before = {
         let mut state = stream.context().state.lock();
         let next = state.active.combine(active).ok_or(Error::BadArg)?;
+        state.is_used = true;
         std::mem::replace(&mut state.active, next)
     };
     if !active.is_passive() {
@@ -169,9 +170,7 @@ fn stream_send<'a>(
             queue_binary(out, part.to_term(env));
         }
     });
-    if state.owner == env.pid() {
-        state.is_owner_sending = sent == SendResult::Full;
-    }
+    state.is_used = true;
     match sent {
         SendResult::Queued => atoms::ok().encode(env),
         SendResult::Full => {
@@ -186,6 +185,7 @@ fn stream_send<'a>(
 fn recv<'a>(env: Env<'a>, stream: &StreamHandle, length: usize) -> Term<'a> {
     let found = {
         let mut state = stream.context().state.lock();
+        state.is_used = true;
         if !state.active.is_passive() {
             return (atoms::error(), atoms::einval()).encode(env);
         }
@@ -229,9 +229,6 @@ fn stream_give_up(env: Env<'_>, stream: ResourceArc<StreamHandle>) -> Atom {
     let mut state = stream.context().state.lock();
     state.readers.retain(|waiting| *waiting != pid);
     state.writers.retain(|waiting| *waiting != pid);
-    if state.owner == pid {
-        state.is_owner_sending = false;
-    }
     atoms::ok()
 }
 
@@ -290,7 +287,7 @@ fn info<'a>(env: Env<'a>, app_stream: &Pipe<StreamContext>) -> Term<'a> {
     let delivery = app_stream.delivery();
     let state = context.state.lock();
     let delivery = match delivery {
-        Delivery::Open if state.is_owner_sending => atoms::sending().encode(env),
+        Delivery::Open if !state.is_used => atoms::unused().encode(env),
         Delivery::Open => atoms::open().encode(env),
         Delivery::Pending(bytes) => (atoms::pending(), bytes).encode(env),
         Delivery::Lost(bytes) => (atoms::lost(), bytes).encode(env),

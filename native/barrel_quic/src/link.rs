@@ -45,7 +45,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::engine::{Connection, RecvStream, SendStream};
+use crate::engine::{Connection, Pipes, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 use crate::identity::key_exchange;
@@ -77,11 +77,18 @@ const TRANSIENT_LINGER: Duration = Duration::from_millis(500);
 /// the limit rises only when half of them are in use.
 const FIRST_STREAMS: u32 = 24;
 
-/// Most concurrent streams of a peer on one link. Equal to the limit on members.
-const MAX_STREAMS: u32 = 16_384;
+/// Most application streams that one end opens on a link. Equal to the limit on members.
+const MAX_APPLICATION_STREAMS: usize = 16_384;
+
+/// Most concurrent streams of a peer on one link. Besides those of applications it has room for
+/// circuits, channels and gossip, and for the eighth that quinn frees before it tells the peer.
+const MAX_STREAMS: u32 = 20_480;
 
 /// Feature bit: links may migrate to another path.
 pub(crate) const FEATURE_MIGRATION: u64 = 2;
+
+/// Feature bit: application streams have the frames RECALL, RETURN and ARRIVED.
+pub(crate) const FEATURE_PIPE_NOTICES: u64 = 1 << 13;
 
 /// What the hello of a peer has proven besides its key. [`Link`] describes the fields.
 struct Credentials {
@@ -126,6 +133,7 @@ pub(crate) struct Link {
     is_moved_on_request: AtomicBool,
     /// Guards a recent round trip, for callers that must not wait for the lock of the connection.
     rtt: Mutex<Duration>,
+    pipes: Arc<Pipes>,
     paths: Arc<Paths>,
     losses: Arc<Losses>,
     /// `None` if either end has disabled migration.
@@ -143,6 +151,8 @@ struct Counts {
     /// The live streams of both sides, by a local number. `None` until the preamble is exchanged.
     active: BTreeMap<u64, Option<Stream>>,
     next: u64,
+    /// The application streams that this end has opened or is opening.
+    applications: usize,
     /// The live streams of circuits. They keep the link, but a shutdown does not wait for them.
     held: usize,
     /// There was such a stream, so the path must be wide enough for circuits.
@@ -213,6 +223,7 @@ impl Link {
         }
         Arc::new(Self {
             id,
+            pipes: Arc::new(Pipes::new(peer.features & FEATURE_PIPE_NOTICES != 0)),
             peer,
             previous_keys: credentials.previous_keys,
             token: credentials.token,

@@ -312,6 +312,9 @@ pub enum OpenError {
     /// The peer has no acceptor for this tag.
     #[error("the peer accepts no such stream now")]
     NoAcceptor,
+    /// This node has opened as many application streams as a link allows.
+    #[error("too many streams are open")]
+    TooManyStreams,
     /// [`OpenRequest::timeout`] has expired.
     #[error("timeout")]
     Timeout,

@@ -42,7 +42,7 @@ pub(crate) struct StreamContext {
 pub(super) struct OwnerState {
     pub(super) owner: LocalPid,
     /// The process that learns the owner's exit reason, which a native monitor does not give. It closes
-    /// the stream after an orderly exit, and exits after any. It is monitored in place of the owner.
+    /// the stream after a normal exit, and exits after any. It is monitored in place of the owner.
     pub(super) watcher: Option<LocalPid>,
     pub(super) monitor: Option<Monitor>,
     pub(super) active: Active,
@@ -53,8 +53,9 @@ pub(super) struct OwnerState {
     /// Processes that wait for data (`readers`) and for queue space (`writers`).
     pub(super) readers: Vec<LocalPid>,
     pub(super) writers: Vec<LocalPid>,
-    /// The owner is in a send whose data is not queued yet.
-    pub(super) is_owner_sending: bool,
+    /// The application has opened, read, written or passed on the stream, or has set its mode. Until
+    /// then `opened` may still wait in the mailbox of the acceptor.
+    pub(super) is_used: bool,
     /// Keeps the handle alive while the stream is open. The exit of the owner closes the stream and
     /// breaks this reference cycle.
     pub(super) handle: Option<ResourceArc<StreamHandle>>,
@@ -88,6 +89,7 @@ impl OwnerState {
             match handle.app_stream.take(1, MAX_MESSAGE_BYTES) {
                 TakeResult::Bytes(bytes) => {
                     let data = build(|env| (atoms::data(), binary(env, &bytes)).encode(env));
+                    self.is_used = true;
                     self.send_event(handle, data);
                     if self.active.count_message() {
                         self.send_event(handle, atoms::passive());
@@ -96,6 +98,7 @@ impl OwnerState {
                 TakeResult::Nothing => break,
                 TakeResult::Ended { fin, end } => {
                     if fin && !std::mem::replace(&mut self.fin_delivered, true) {
+                        self.is_used = true;
                         self.send_event(handle, atoms::fin());
                     }
                     if let Some(end) = end

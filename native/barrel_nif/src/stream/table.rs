@@ -61,7 +61,7 @@ impl StreamTable {
                 end_delivered: false,
                 readers: Vec::new(),
                 writers: Vec::new(),
-                is_owner_sending: false,
+                is_used: opened_here,
                 handle: None,
                 peer: None,
                 priority: 0,

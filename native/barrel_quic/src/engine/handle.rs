@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::turn::BULK;
-use super::{Core, Demand, RecvStream, SendStream, Watch};
+use super::{Core, Demand, Pipes, RecvStream, SendStream, Watch};
 use crate::seam::{StreamEnd, StreamEvents};
 
 /// The prefix of the tags that barrel_p2p itself uses, such as those of distribution and gossip.
@@ -38,6 +38,9 @@ struct Shared {
     own: bool,
     /// The priority of an application stream.
     priority: AtomicU8,
+    pipes: Arc<Pipes>,
+    /// Another pipe of the link needs the credit that the sender of this one does not use.
+    recall: AtomicBool,
     /// Set when the engine starts to serve the stream.
     link: OnceLock<(Weak<Core>, StreamId)>,
     /// The stream is in the mailbox of its link.
@@ -62,9 +65,16 @@ const FINISH: u64 = 1;
 const RESET: u64 = 2;
 
 impl Stream {
+    /// A stream that shares nothing with others.
     pub(crate) fn new(tag: &[u8]) -> Self {
+        Self::among(tag, Arc::default())
+    }
+
+    /// A stream of the link that has these pipes.
+    pub(crate) fn among(tag: &[u8], pipes: Arc<Pipes>) -> Self {
         Self(Arc::new(Shared {
             own: tag.starts_with(OWN_TAGS),
+            pipes,
             ..Shared::default()
         }))
     }
@@ -216,6 +226,25 @@ impl Stream {
     /// Whether both handles belong to one stream.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Differs between the streams that exist at one time.
+    pub(super) fn key(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
+    }
+
+    pub(crate) fn pipes(&self) -> &Pipes {
+        &self.0.pipes
+    }
+
+    pub(super) fn request_recall(&self) {
+        self.0.recall.store(true, Ordering::SeqCst);
+        self.request_write();
+    }
+
+    /// Whether a recall was requested since the last call.
+    pub(crate) fn take_recall(&self) -> bool {
+        self.0.recall.swap(false, Ordering::SeqCst)
     }
 
     pub(crate) fn is_own(&self) -> bool {

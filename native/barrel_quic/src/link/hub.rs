@@ -61,7 +61,7 @@ use crate::link::losses::Losses;
 use crate::link::policy::Trouble;
 use crate::link::policy::budget::Budget;
 use crate::link::table::LinkTable;
-use crate::link::{FEATURE_MIGRATION, Link};
+use crate::link::{FEATURE_MIGRATION, FEATURE_PIPE_NOTICES, Link};
 use crate::seam::{Code, LinkId, Peer};
 use crate::socket::icmp::ClosedPort;
 use crate::socket::paths::Paths;
@@ -244,6 +244,7 @@ impl Hub {
         let is_ephemeral = self.new_key.as_ref().is_some_and(is_new);
         let is_outside = self.hidden && !self.trust.has_seen_member();
         FEATURES
+            | FEATURE_PIPE_NOTICES
             | if self.migration { FEATURE_MIGRATION } else { 0 }
             | if is_outside { FEATURE_NOT_JOINED } else { 0 }
             | if is_ephemeral {

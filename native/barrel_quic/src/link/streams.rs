@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Counts, Link};
+use super::{Counts, Link, MAX_APPLICATION_STREAMS};
 use crate::engine::{self, RecvStream, SendStream};
 use crate::link::circuit::{CircuitMessage, RELAY_TAG, RelayStream};
 use crate::link::hub::Hub;
 use crate::seam::{APPLICATION_CODE_BASE, Code, LinkEnd, OpenError, StreamEnd, StreamEvents};
-use crate::stream::{self, Answer, Stream};
+use crate::stream::{self, Answer, OWN_TAGS, Stream};
 use crate::util::panics::{catch_panic, catch_panic_async};
 
 /// Time a peer has to send the preamble of a stream it opened.
@@ -49,6 +49,8 @@ impl Link {
     ) -> Result<(), OpenError> {
         self.wait_for(|counts| counts.started || counts.ended).await;
         let opening = PendingOpen::new(self, if_draining)?;
+        let is_application = !tag.starts_with(OWN_TAGS);
+        let place = is_application.then(|| Place::take(self)).transpose()?;
         let (mut send, mut recv) = self.conn.open_bi().await.map_err(OpenError::Link)?;
         let active = opening.opened();
         match stream::open(&mut send, &mut recv, tag).await {
@@ -64,11 +66,11 @@ impl Link {
             }
             Err(_) => return Err(OpenError::NoAcceptor),
         }
-        let stream = Stream::new(tag);
+        let stream = Stream::among(tag, Arc::clone(&self.pipes));
         active.register(&stream);
         started(stream.clone());
         let ending = CloseGuard::new(events);
-        tokio::spawn(serve_stream(active, stream, send, recv, ending));
+        tokio::spawn(serve_stream(active, place, stream, send, recv, ending));
         Ok(())
     }
 
@@ -114,6 +116,27 @@ impl Link {
                 Err(end) => return end,
             }
         }
+    }
+}
+
+/// Counts an application stream that this end opens. At QUIC's limit an open would wait without an
+/// answer, and so would a channel.
+struct Place(Arc<Link>);
+
+impl Place {
+    fn take(link: &Arc<Link>) -> Result<Self, OpenError> {
+        let mut counts = link.counts.lock();
+        if counts.applications >= MAX_APPLICATION_STREAMS {
+            return Err(OpenError::TooManyStreams);
+        }
+        counts.applications += 1;
+        Ok(Self(Arc::clone(link)))
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.counts.lock().applications -= 1;
     }
 }
 
@@ -235,7 +258,7 @@ async fn accept_stream(
         }
         return;
     }
-    let stream = Stream::new(&tag);
+    let stream = Stream::among(&tag, Arc::clone(&active.link.pipes));
     let closing = active.link.counts.lock().closing;
     let offered = catch_panic("incoming stream", || {
         if closing {
@@ -249,7 +272,7 @@ async fn accept_stream(
             active.register(&stream);
             // `serve_stream` sees the same failure and reports it.
             let _ = stream::answer(&mut send, Answer::Accepted).await;
-            serve_stream(active, stream, send, recv, ending).await;
+            serve_stream(active, None, stream, send, recv, ending).await;
         }
         Ok(None) => {
             let _ = stream::answer(&mut send, Answer::NoAcceptor).await;
@@ -260,6 +283,7 @@ async fn accept_stream(
 
 async fn serve_stream(
     active: ActiveStream,
+    place: Option<Place>,
     stream: Stream,
     send: SendStream,
     recv: RecvStream,
@@ -295,6 +319,8 @@ async fn serve_stream(
     if ending.end == StreamEnd::Panicked {
         active.link.close(Code::Internal);
     }
+    // An owner that learns of the end may open the next stream at once.
+    drop(place);
     drop(ending);
     // Dropped last, so that `closed` was called for every stream when `wait_streamless` returns.
     drop(active);

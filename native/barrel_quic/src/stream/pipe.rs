@@ -14,9 +14,18 @@
 //! 3 END       no more data; value 0, or 1 if the data is incomplete
 //! ```
 //!
+//! If both ends have the feature bit, the remaining values are *notices*:
+//!
+//! ```text
+//! 1 RECALL    value 0: asks for a RETURN once nothing is queued, unless a WINDOW comes first
+//! 2 RETURN    the sender gives up value bytes of its credit, at least one
+//! 3 ARRIVED   value 2: the END of the other side has arrived, and so has all its data
+//! ```
+//!
 //! Each side starts with [`FIRST_WINDOW`] bytes of credit. The reader returns credit for the bytes
 //! it has taken, half a window at a time. A window doubles when it is the bottleneck: the sender is
-//! blocked, and the reader has taken everything.
+//! blocked, and the reader has taken everything. What exceeds the first window is a loan from the
+//! pool of the link (`engine/pipes.rs`). A window shrinks when the pool renews less of that loan.
 //!
 //! A pipe ends normally when both sides have sent END, or when one side closes it after its END.
 //! A stream that ends without END was truncated.
@@ -28,6 +37,7 @@ use std::sync::OnceLock;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
+use crate::engine::Loan;
 use crate::seam::{APPLICATION_CODE_BASE, Code, Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
 use crate::stream::channel::StreamNotifier;
@@ -48,6 +58,7 @@ const END: u32 = 3;
 /// The values of END.
 const COMPLETE: usize = 0;
 const INCOMPLETE: usize = 1;
+const ARRIVED: usize = 2;
 
 /// The reset code that the other side sees after [`Pipe::abort`]: the highest of an application.
 const ABORTED: u64 = APPLICATION_CODE_BASE + 0xffff_ffff;
@@ -111,7 +122,8 @@ pub enum Delivery {
     /// The pipe ended before this many bytes were sent, or before the others were acknowledged.
     Lost(usize),
     /// Nothing is left to do: the bytes were delivered, or one of the two sides has refused them.
-    /// A half-closed pipe sees no acknowledgements, so it is done when the transport has its END.
+    /// Without notices a half-closed pipe sees no acknowledgement, so it is done when the transport
+    /// has its END.
     Done,
 }
 
@@ -126,6 +138,8 @@ pub struct Pipe<B> {
 }
 
 struct State {
+    has_notices: bool,
+
     out: Outbox,
     /// Bytes that this side may still send.
     credit: usize,
@@ -133,6 +147,8 @@ struct State {
     grant: usize,
     /// BLOCKED was sent, and no WINDOW has arrived since.
     sent_blocked: bool,
+    /// RECALL has arrived, and is neither answered nor outdated.
+    is_recalled: bool,
     own_end: OwnEnd,
     /// A sender found no room.
     full: bool,
@@ -145,7 +161,11 @@ struct State {
     /// The received bytes. Small parts are copied together, because a reference to one would keep its
     /// whole datagram in memory.
     inbox: Outbox,
+    /// The sum of `inbox`, `missing`, `allowed` and `taken`, while data can arrive.
     window: usize,
+    /// Covers the window beyond the first, except what a reader has asked for in one piece. `None`
+    /// without a stream.
+    loan: Option<Loan>,
     /// Bytes that the other side may still send.
     allowed: usize,
     /// Bytes that the reader has taken and that are not yet returned as credit.
@@ -154,11 +174,15 @@ struct State {
     /// The reader has taken bytes since the window last grew.
     has_read: bool,
     peer_end: bool,
+    /// ARRIVED must be sent.
+    owes_arrived: bool,
     /// Data or END has arrived since the last notification.
     has_news: bool,
 
     /// This side has closed the pipe. Incoming data is dropped.
     closed: bool,
+    /// The close has ended a direction that carried nothing of interest to the other side.
+    is_end_idle: bool,
     /// No more bytes are accepted for sending.
     ending: bool,
     end: Option<StreamEnd>,
@@ -173,7 +197,10 @@ enum OwnEnd {
     Open,
     /// END with this value follows what is queued.
     Queued(usize),
+    /// The transport has END.
     Sent,
+    /// The other side has confirmed END.
+    Arrived,
 }
 
 impl<B: StreamNotifier> Pipe<B> {
@@ -183,10 +210,12 @@ impl<B: StreamNotifier> Pipe<B> {
             notifier,
             limits,
             state: Mutex::new(State {
+                has_notices: false,
                 out: Outbox::default(),
                 credit: FIRST_WINDOW,
                 grant: 0,
                 sent_blocked: false,
+                is_recalled: false,
                 own_end: OwnEnd::Open,
                 full: false,
                 header: [0; HEADER],
@@ -194,13 +223,16 @@ impl<B: StreamNotifier> Pipe<B> {
                 missing: 0,
                 inbox: Outbox::default(),
                 window: FIRST_WINDOW,
+                loan: None,
                 allowed: FIRST_WINDOW,
                 taken: 0,
                 peer_blocked: false,
                 has_read: false,
                 peer_end: false,
+                owes_arrived: false,
                 has_news: false,
                 closed: false,
+                is_end_idle: false,
                 ending: false,
                 end: None,
                 sent: 0,
@@ -214,7 +246,11 @@ impl<B: StreamNotifier> Pipe<B> {
     /// Gives the pipe its stream, once.
     pub fn attach(&self, stream: Stream) {
         // A second stream would be a bug of the caller; the first one stays.
-        let _ = self.stream.set(stream);
+        if self.stream.set(stream.clone()).is_ok() {
+            let mut state = self.state.lock();
+            state.has_notices = stream.pipes().has_notices;
+            state.loan = Some(Loan::new(stream, self.limits.window));
+        }
         self.request_write();
     }
 
@@ -253,6 +289,7 @@ impl<B: StreamNotifier> Pipe<B> {
         let (found, granted) = {
             let mut state = self.state.lock();
             let found = state.take(least.max(1), most, self.limits.window);
+            state.repay_if_over();
             (found, state.grant > 0)
         };
         if granted {
@@ -278,9 +315,13 @@ impl<B: StreamNotifier> Pipe<B> {
             state.closed = true;
             if state.own_end == OwnEnd::Open {
                 state.own_end = OwnEnd::Queued(value);
+                // Where nothing was read either, a complete END says that the data is empty.
+                let is_empty = state.sent == 0 && state.out.queued() == 0;
+                state.is_end_idle = is_empty && (value == INCOMPLETE || state.received > 0);
             }
             let dropped = std::mem::take(&mut state.inbox).queued();
             state.grant(dropped);
+            state.repay_if_over();
         }
         self.request_write();
     }
@@ -293,6 +334,7 @@ impl<B: StreamNotifier> Pipe<B> {
             state.end.get_or_insert(StreamEnd::Local);
             state.inbox.clear();
             state.out.clear();
+            state.repay_if_over();
         }
         if let Some(stream) = self.stream.get() {
             stream.reset(code);
@@ -334,7 +376,7 @@ impl<B: StreamNotifier> Pipe<B> {
 
     /// Finishes the stream once END is sent and the other direction has ended or is closed locally.
     fn finish_if_over(&self, state: &State) {
-        if state.own_end == OwnEnd::Sent
+        if state.has_sent_end()
             && (state.peer_end || state.closed)
             && let Some(stream) = self.stream.get()
         {
@@ -377,18 +419,37 @@ impl State {
             (WINDOW, 1..) => {
                 self.credit = self.credit.saturating_add(value);
                 self.sent_blocked = false;
+                self.is_recalled = false;
             }
+            (WINDOW, 0) if self.has_notices => self.is_recalled = true,
             (BLOCKED, 0) => self.peer_blocked = true,
+            (BLOCKED, 1..) if self.has_notices => self.on_return(value)?,
             (END, INCOMPLETE) if !self.peer_end => {
                 self.end = Some(StreamEnd::Reset(ABORTED));
                 self.has_news = true;
             }
             (END, COMPLETE) if !self.peer_end => {
                 self.peer_end = true;
+                self.owes_arrived = self.has_notices;
                 self.has_news = true;
+            }
+            (END, ARRIVED) if self.has_notices && self.own_end == OwnEnd::Sent => {
+                self.own_end = OwnEnd::Arrived;
             }
             _ => return Err("unexpected frame"),
         }
+        Ok(())
+    }
+
+    fn on_return(&mut self, bytes: usize) -> Result<(), &'static str> {
+        let rest = self.allowed.checked_sub(bytes);
+        self.allowed = rest.ok_or("more credit returned than granted")?;
+        self.peer_blocked = false;
+        self.taken = 0;
+        self.window = self.committed();
+        self.resize_window(FIRST_WINDOW);
+        // A reader that waits for a large piece must ask for it again.
+        self.has_news = true;
         Ok(())
     }
 
@@ -421,7 +482,7 @@ impl State {
             self.taken += bytes.len();
             self.has_read = true;
             if self.taken >= self.window / 2 {
-                self.return_credit();
+                self.resize_window(self.window.min(largest));
             }
             self.grow_window(largest);
             return TakeResult::Bytes(bytes);
@@ -432,35 +493,69 @@ impl State {
                 end: self.end.clone(),
             };
         }
-        self.fit_window_to(least);
+        self.fit_window_to(least, largest);
         TakeResult::Nothing
     }
 
-    fn return_credit(&mut self) {
-        let taken = std::mem::take(&mut self.taken);
-        self.grant(taken);
+    /// Bytes that wait, or that can arrive without further credit.
+    fn committed(&self) -> usize {
+        self.inbox.queued() + self.missing + self.allowed
+    }
+
+    fn is_receiving(&self) -> bool {
+        !self.peer_end && !self.closed && self.end.is_none()
+    }
+
+    /// Grants credit up to a window of `wanted` bytes, as far as the pool lends them.
+    fn resize_window(&mut self, wanted: usize) {
+        if !self.is_receiving() {
+            return;
+        }
+        let committed = self.committed();
+        let in_use = committed.saturating_sub(FIRST_WINDOW);
+        let all_taken = self.received - self.inbox.queued() as u64;
+        let lent = self.loan.as_mut().map_or(0, |loan| {
+            loan.renew(wanted.saturating_sub(FIRST_WINDOW), in_use, all_taken)
+        });
+        self.set_window(committed.max(FIRST_WINDOW + lent));
+    }
+
+    /// `window` is at least what is [committed](Self::committed).
+    fn set_window(&mut self, window: usize) {
+        self.grant(window - self.committed());
+        self.window = window;
+        self.taken = 0;
+    }
+
+    /// Once no more data is stored, the loan covers only the inbox.
+    fn repay_if_over(&mut self) {
+        if !self.is_receiving()
+            && let Some(loan) = &mut self.loan
+        {
+            loan.reduce(self.inbox.queued().saturating_sub(FIRST_WINDOW));
+        }
     }
 
     /// Doubles the window if it is the bottleneck.
     fn grow_window(&mut self, largest: usize) {
-        if self.peer_blocked && self.has_read && self.inbox.queued() == 0 {
+        if self.peer_blocked && self.has_read && self.inbox.queued() == 0 && self.is_receiving() {
             self.peer_blocked = false;
             self.has_read = false;
-            self.return_credit();
-            let more = self.window.min(largest.saturating_sub(self.window));
-            self.window += more;
-            self.grant(more);
+            let wanted = largest.min(self.window * 2);
+            self.resize_window(wanted);
+            if self.window < wanted
+                && let Some(loan) = &self.loan
+            {
+                loan.recall_others();
+            }
         }
     }
 
     /// Enlarges the window if the reader waits for more bytes than fit into it.
-    fn fit_window_to(&mut self, least: usize) {
-        let available = |state: &Self| state.inbox.queued() + state.missing + state.allowed;
-        if available(self) < least {
-            self.return_credit();
-            let short = least.saturating_sub(available(self));
-            self.window += short;
-            self.grant(short);
+    fn fit_window_to(&mut self, least: usize, largest: usize) {
+        if self.committed() < least {
+            self.resize_window(self.window.min(largest));
+            self.set_window(self.window.max(least));
         }
     }
 
@@ -477,6 +572,32 @@ impl State {
             offer.put(header(WINDOW, part));
             self.grant -= part;
         }
+    }
+
+    fn write_notices(&mut self, offer: &mut Offer, must_recall: bool) {
+        if must_recall && self.is_receiving() {
+            offer.put(header(WINDOW, 0));
+        }
+        if self.must_return() {
+            self.is_recalled = false;
+            let unused = self.credit.saturating_sub(FIRST_WINDOW).min(MAX_VALUE);
+            if unused > 0 {
+                self.credit -= unused;
+                offer.put(header(BLOCKED, unused));
+            }
+        }
+        // After both ENDs the stream is finished, and QUIC's acknowledgement takes its place.
+        if std::mem::take(&mut self.owes_arrived) && !self.has_sent_end() {
+            offer.put(header(END, ARRIVED));
+        }
+    }
+
+    fn must_return(&self) -> bool {
+        self.is_recalled && self.own_end == OwnEnd::Open && self.out.queued() == 0
+    }
+
+    fn has_sent_end(&self) -> bool {
+        matches!(self.own_end, OwnEnd::Sent | OwnEnd::Arrived)
     }
 
     fn write(&mut self, offer: &mut Offer) {
@@ -522,10 +643,10 @@ impl State {
         let unsent = self.out.queued() + self.dropped;
         let is_unconfirmed = match self.own_end {
             OwnEnd::Open if self.end.is_none() => return Delivery::Open,
-            OwnEnd::Open => false,
-            _ if self.sent == 0 && unsent == 0 => false,
+            OwnEnd::Open | OwnEnd::Arrived => false,
+            _ if self.is_end_idle => false,
             OwnEnd::Queued(_) => true,
-            OwnEnd::Sent => self.closed || self.peer_end,
+            OwnEnd::Sent => self.has_notices || self.closed || self.peer_end || self.ending,
         };
         match self.end {
             _ if !is_unconfirmed => Delivery::Done,
@@ -537,7 +658,8 @@ impl State {
     }
 
     fn has_to_write(&self) -> bool {
-        self.grant > 0 || (self.credit > 0 && self.out.queued() > 0)
+        let has_notice = self.owes_arrived || self.must_return();
+        self.grant > 0 || has_notice || (self.credit > 0 && self.out.queued() > 0)
     }
 }
 
@@ -574,6 +696,7 @@ impl<B: StreamNotifier> StreamEvents for Pipe<B> {
         let (has_news, write) = {
             let mut state = self.state.lock();
             state.grow_window(self.limits.window);
+            state.repay_if_over();
             self.finish_if_over(&state);
             (std::mem::take(&mut state.has_news), state.has_to_write())
         };
@@ -586,7 +709,10 @@ impl<B: StreamNotifier> StreamEvents for Pipe<B> {
     }
 
     fn write_urgent(&self, offer: &mut Offer) {
-        self.state.lock().write_windows(offer);
+        let must_recall = self.stream.get().is_some_and(Stream::take_recall);
+        let mut state = self.state.lock();
+        state.write_windows(offer);
+        state.write_notices(offer, must_recall);
     }
 
     fn write(&self, offer: &mut Offer) {
@@ -622,7 +748,9 @@ impl<B: StreamNotifier> StreamEvents for Pipe<B> {
             state.dropped = state.out.queued();
             state.out.clear();
             let end = if is_truncated { StreamEnd::Unread } else { end };
-            state.end.get_or_insert(end).clone()
+            let end = state.end.get_or_insert(end).clone();
+            state.repay_if_over();
+            end
         };
         self.notifier.closed(&end);
     }

@@ -1,7 +1,11 @@
 use super::*;
+use crate::engine::Pipes;
 use crate::seam::LinkEnd;
 use proptest::prelude::*;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+mod windows;
 
 /// Counts the notifications.
 #[derive(Default)]
@@ -25,10 +29,19 @@ const LIMITS: Limits = Limits {
     window: 400_000,
 };
 
+/// A pipe to a peer without notices.
 fn pipe() -> Pipe<Counter> {
-    let pipe = Pipe::new(Counter::default(), LIMITS);
-    pipe.attach(Stream::new(b"test"));
+    pipe_among(&Arc::default(), LIMITS)
+}
+
+fn pipe_among(pipes: &Arc<Pipes>, limits: Limits) -> Pipe<Counter> {
+    let pipe = Pipe::new(Counter::default(), limits);
+    pipe.attach(Stream::among(b"test", Arc::clone(pipes)));
     pipe
+}
+
+fn pipe_with_notices() -> Pipe<Counter> {
+    pipe_among(&Arc::new(Pipes::new(true)), LIMITS)
 }
 
 fn put(pipe: &Pipe<Counter>, bytes: &[u8]) -> SendResult {
@@ -169,7 +182,42 @@ fn no_end_follows_a_reset() {
 }
 
 #[test]
-fn a_half_closed_pipe_is_pending_until_it_has_sent_its_end() {
+fn a_half_closed_pipe_is_pending_until_its_end_has_arrived() {
+    for data in [&b"question"[..], b""] {
+        let (writer, reader) = (pipe_with_notices(), pipe_with_notices());
+        writer.send(true, |out| out.copy(data));
+        transfer(&writer, &reader, usize::MAX);
+        assert_eq!(writer.delivery(), Delivery::Pending(0));
+        transfer(&reader, &writer, usize::MAX);
+        assert_eq!(writer.delivery(), Delivery::Done);
+        writer.close();
+        writer.closed(StreamEnd::Link(LinkEnd::Timeout));
+        assert_eq!(writer.delivery(), Delivery::Done);
+    }
+}
+
+#[test]
+fn an_end_that_has_not_arrived_is_lost_with_the_link() {
+    for writer in [pipe(), pipe_with_notices()] {
+        writer.send(true, |out| out.copy(b"question"));
+        writer.write(&mut Offer::new(50_000));
+        writer.ending();
+        writer.closed(StreamEnd::Link(LinkEnd::Local(Code::Shutdown)));
+        assert_eq!(writer.delivery(), Delivery::Lost(0));
+    }
+}
+
+#[test]
+fn empty_data_is_pending_but_not_the_abort_of_an_unused_pipe() {
+    let (closed, aborted) = (pipe(), pipe());
+    closed.close();
+    aborted.abort();
+    assert_eq!(closed.delivery(), Delivery::Pending(0));
+    assert_eq!(aborted.delivery(), Delivery::Done);
+}
+
+#[test]
+fn without_notices_a_half_closed_pipe_is_pending_until_it_has_sent_its_end() {
     let (writer, reader) = (pipe(), pipe());
     writer.send(true, |out| out.copy(b"question"));
     assert_eq!(writer.delivery(), Delivery::Pending(8));
@@ -288,6 +336,7 @@ fn an_invalid_frame_ends_the_pipe() {
         vec![end.clone(), end],
         vec![header(WINDOW, 0)],
         vec![header(BLOCKED, 1)],
+        vec![header(END, ARRIVED)],
     ];
     for frames in cases {
         let pipe = pipe();
@@ -297,12 +346,22 @@ fn an_invalid_frame_ends_the_pipe() {
     }
 }
 
+#[test]
+fn a_notice_that_cannot_be_true_ends_the_pipe() {
+    for frame in [header(BLOCKED, FIRST_WINDOW + 1), header(END, ARRIVED)] {
+        let pipe = pipe_with_notices();
+        pipe.data(frame);
+        assert!(matches!(pipe.end(), Some(StreamEnd::Protocol(_))));
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Send(usize),
     Take(usize, usize),
     Transfer(usize),
     TransferBack(usize),
+    Recall,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -311,13 +370,14 @@ fn step() -> impl Strategy<Value = Step> {
         (1usize..200_000, 1usize..200_000).prop_map(|(least, more)| Step::Take(least, more)),
         (1usize..9_000).prop_map(Step::Transfer),
         (1usize..9).prop_map(Step::TransferBack),
+        Just(Step::Recall),
     ]
 }
 
 proptest! {
     #[test]
     fn the_bytes_taken_are_the_bytes_sent(steps in prop::collection::vec(step(), 1..80)) {
-        let (writer, reader) = (pipe(), pipe());
+        let (writer, reader) = (pipe_with_notices(), pipe_with_notices());
         let (mut next, mut expected) = (0u8, 0u8);
         let check = |bytes: Vec<u8>, expected: &mut u8| {
             bytes.into_iter().all(|byte| {
@@ -341,6 +401,7 @@ proptest! {
                 }
                 Step::Transfer(piece) => { transfer(&writer, &reader, piece); }
                 Step::TransferBack(piece) => { transfer(&reader, &writer, piece); }
+                Step::Recall => writer.data(header(WINDOW, 0)),
             }
             let state = reader.state.lock();
             prop_assert_eq!(
@@ -360,7 +421,7 @@ proptest! {
 
     #[test]
     fn garbage_never_panics(pieces in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..50)) {
-        let pipe = pipe();
+        let pipe = pipe_with_notices();
         for piece in pieces {
             pipe.data(Bytes::from(piece));
             pipe.flush();
