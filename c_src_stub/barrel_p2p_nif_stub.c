@@ -69,6 +69,7 @@
     F(node_close,             2) \
     F(node_acceptor,          2) \
     F(node_secret,            3) \
+    F(node_confirm_vm,        1) \
     F(node_info,              1) \
     F(node_last_links,        1) \
     F(node_links,             1) \
@@ -133,6 +134,7 @@
     F(dist_move,              2) \
     F(node_port_closed,       2) \
     F(node_is_answering,      2) \
+    F(node_poll_vm,           2) \
     F(dist_owner,             3) \
     F(dist_peer,              1) \
     F(dist_port_token,        1) \

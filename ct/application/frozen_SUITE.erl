@@ -29,8 +29,6 @@
     a_short_freeze_loses_nothing/1,
     a_node_stops_though_its_peer_is_frozen/1
 ]).
-%% Run on nodes
--export([freeze_here/2]).
 
 -define(WAIT_MS, 30000).
 -define(SENDERS, 8).
@@ -71,7 +69,7 @@ senders_to_a_frozen_peer_wait_and_its_channel_times_out(Config) ->
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
     Limit = in_flight(A),
     Before = [resident(Node) || Node <- [A, B]],
-    Frozen = freeze(B, ?NO_THAW_MS),
+    Frozen = freezing:freeze(B, ?NO_THAW_MS),
     Wakeups = io_wakeups(B),
     Held = cluster:call(A, erlang, memory, [binary]),
     Senders = start_senders(A, Receiver),
@@ -98,7 +96,7 @@ a_peer_that_thaws_sees_nodedown_and_reconnects(Config) ->
     [A, B] = pair(Cluster, #{kernel => ?TICKS, env => ?SHORT_IDLE}),
     C = cluster:start(Cluster, c, #{env => ?SHORT_IDLE}),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
-    Frozen = freeze(B, ?LONG_FREEZE_MS),
+    Frozen = freezing:freeze(B, ?LONG_FREEZE_MS),
     Senders = start_senders(A, Receiver),
     ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?WAIT_MS)),
     ?assertEqual([noconnect], lists:usort([Why || {Why, _} <- sender_results(A, Senders)])),
@@ -115,7 +113,7 @@ a_peer_that_freezes_while_it_sends_times_out(Config) ->
     Receiver = cluster:run(A, fun() -> spawn(fun() -> count(#{}) end) end),
     _ = start_senders(B, Receiver),
     cluster:await(A, fun() -> maps:size(counts(Receiver)) =:= ?SENDERS end, ?WAIT_MS),
-    Frozen = freeze(B, ?NO_THAW_MS),
+    Frozen = freezing:freeze(B, ?NO_THAW_MS),
     Wakeups = io_wakeups(B),
     ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?WAIT_MS)),
     assert_io_thread_ran(B, Wakeups),
@@ -124,7 +122,7 @@ a_peer_that_freezes_while_it_sends_times_out(Config) ->
 a_short_freeze_loses_nothing(Config) ->
     [A, B] = pair(?config(cluster, Config), #{env => ?SHORT_IDLE}),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
-    Frozen = freeze(B, ?SHORT_FREEZE_MS),
+    Frozen = freezing:freeze(B, ?SHORT_FREEZE_MS),
     Wakeups = io_wakeups(B),
     Senders = start_senders(A, Receiver),
     ok = await_all_suspended(A, Senders, Receiver),
@@ -147,7 +145,7 @@ a_node_stops_though_its_peer_is_frozen(Config) ->
     C = cluster:start(Cluster, c, #{env => ?NEVER_IDLE}),
     ok = cluster:connect(C, A),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
-    Frozen = freeze(B, ?NO_THAW_MS),
+    Frozen = freezing:freeze(B, ?NO_THAW_MS),
     Senders = start_senders(A, Receiver),
     ok = await_all_suspended(A, Senders, Receiver),
     ok = cluster:stop(A, init_stop),
@@ -163,21 +161,6 @@ pair(Cluster, Opts) ->
 %%%===================================================================
 %%% Freezing
 %%%===================================================================
-
-%% Blocks all schedulers of a node, like a NIF that hangs while it holds a lock. Returns, when the freeze starts, a
-%% process that exits when it ends.
-freeze(Node, Ms) ->
-    Peer = cluster:peer(Node),
-    {ok, Cwd} = cluster:call(Node, file, get_cwd, []),
-    MarkerFile = filename:join(Cwd, "freezes"),
-    Frozen = spawn_link(fun() -> peer:call(Peer, ?MODULE, freeze_here, [MarkerFile, Ms], infinity) end),
-    true = cluster:poll(fun() -> filelib:is_regular(MarkerFile) end, ?WAIT_MS, 5),
-    Frozen.
-
-freeze_here(MarkerFile, Ms) ->
-    _ = erts_debug:set_internal_state(available_internal_state, true),
-    ok = file:write_file(MarkerFile, <<>>),
-    erts_debug:set_internal_state(block, Ms).
 
 %% The I/O thread ran during the freeze. Otherwise the idle timeout would have closed the link.
 assert_io_thread_ran(Node, Wakeups) ->

@@ -23,6 +23,7 @@
     both_versions_refuse_a_node_of_another_cluster/1,
     a_released_node_dials_through_a_relay/1,
     a_released_node_is_a_relay/1,
+    a_slow_node_of_either_version_gets_its_channel/1,
     a_released_node_is_dialled_through_a_relay/1,
     a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
     a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
@@ -65,6 +66,7 @@ all() ->
         both_versions_refuse_a_node_of_another_cluster,
         a_released_node_dials_through_a_relay,
         a_released_node_is_a_relay,
+        a_slow_node_of_either_version_gets_its_channel,
         a_released_node_is_dialled_through_a_relay,
         a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
         a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
@@ -371,6 +373,28 @@ a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender(Config) ->
 
 a_blocked_receiver_loses_no_bulk_of_a_released_sender(Config) ->
     send_to_blocked_receiver(Config, bulk).
+
+%% The previous release does not confirm that its VM runs. The delay outlasts `net_setuptime' and
+%% `auth_handshake_timeout', first in the dial and then on the link that it has left.
+a_slow_node_of_either_version_gets_its_channel(Config) ->
+    Start = fun(Name, Options) ->
+        cluster:start(?config(cluster, Config), Name, Options#{start_app := false})
+    end,
+    Old = Start(old, compat_nodes:previous()),
+    New = Start(new, compat_nodes:new()),
+    Other = Start(other, compat_nodes:new()),
+    connect_to_slow_node(New, Old),
+    connect_to_slow_node(New, Old),
+    connect_to_slow_node(Old, Other).
+
+connect_to_slow_node(From, To) ->
+    ok = cluster:call(To, sys, suspend, [net_kernel]),
+    {ok, _} = cluster:call(To, timer, apply_after, [12000, sys, resume, [net_kernel]]),
+    ?assert(cluster:call(From, net_kernel, connect_node, [To], 2 * ?WAIT_MS)),
+    ok = cluster:await_rpc_hello(From, To),
+    true = cluster:call(From, erlang, disconnect_node, [To]),
+    _ = [cluster:await_nodedown(Node, Peer, ?WAIT_MS) || {Node, Peer} <- [{From, To}, {To, From}]],
+    ok.
 
 send_to_blocked_receiver(Config, Kind) ->
     [Old, New] = start_pair(Config),

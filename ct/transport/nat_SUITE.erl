@@ -31,7 +31,11 @@
     nodes_behind_two_nats_connect/1,
     nodes_behind_two_nats_that_reject_packets_connect/1,
     the_outside_address_of_another_port_is_not_announced/1,
-    a_router_that_reports_a_closed_port_ends_no_member_early/1
+    a_router_that_reports_a_closed_port_ends_no_member_early/1,
+    a_nat_that_rejects_packets_only_stalls_a_channel/1,
+    a_forwarded_port_that_rejects_packets_only_stalls_a_channel/1,
+    a_forwarded_port_that_rejects_packets_only_delays_a_wake/1,
+    a_node_behind_a_nat_notices_a_kill_by_the_closed_port/1
 ]).
 
 -define(A, 'a@10.91.1.2').
@@ -40,6 +44,9 @@
 -define(D, 'd@10.91.4.2').
 -define(HOME, {10, 91, 2, 2}).
 -define(OFFICE, {10, 91, 3, 2}).
+-define(WAIT_MS, 30000).
+%% No link of a case ends by silence.
+-define(PATIENT, [{idle_timeout_ms, 100000}]).
 
 suite() ->
     [{timetrap, {minutes, 2}}].
@@ -54,7 +61,11 @@ all() ->
         nodes_behind_two_nats_connect,
         nodes_behind_two_nats_that_reject_packets_connect,
         the_outside_address_of_another_port_is_not_announced,
-        a_router_that_reports_a_closed_port_ends_no_member_early
+        a_router_that_reports_a_closed_port_ends_no_member_early,
+        a_nat_that_rejects_packets_only_stalls_a_channel,
+        a_forwarded_port_that_rejects_packets_only_stalls_a_channel,
+        a_forwarded_port_that_rejects_packets_only_delays_a_wake,
+        a_node_behind_a_nat_notices_a_kill_by_the_closed_port
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -194,17 +205,76 @@ a_router_that_reports_a_closed_port_ends_no_member_early(Config) ->
         end
      || Router <- [home, office]
     ],
-    HasFoundPortsClosed = fun() ->
-        [?B, ?C] -- [binary_to_atom(Peer) || {Peer, unanswered, _, _} <- maps:get(recent_losses, barrel_p2p_endpoint:info())] =:= []
+    HasLostLinks = fun() ->
+        [?B, ?C] -- [binary_to_atom(Peer) || {Peer, idle_timeout, _, _} <- maps:get(recent_losses, barrel_p2p_endpoint:info())] =:= []
     end,
-    [netns:await(Vm, HasFoundPortsClosed) || Vm <- [A, D]],
+    [netns:await(Vm, HasLostLinks) || Vm <- [A, D]],
     cluster:stop(Killed, sigkill),
     [netns:await(Vm, fun() -> not lists:member('killed@10.91.1.2', barrel_p2p:members()) end) || Vm <- [A, D]],
     [?assertEqual([?A, ?B, ?C, ?D], cluster:call(Vm, barrel_p2p, members, [])) || Vm <- [A, D]].
 
+%% The nodes are no members, so no record shows the NAT.
+a_nat_that_rejects_packets_only_stalls_a_channel(Config) ->
+    {A, B} = connect_through_nat(Config),
+    assert_survives_rejects(Config, A, B).
+
+a_forwarded_port_that_rejects_packets_only_stalls_a_channel(Config) ->
+    {A, B} = join_at_forwarded_port(Config),
+    assert_survives_rejects(Config, A, B),
+    ?assertEqual([], [Event || Vm <- [A, B], {nodedown, _, _} = Event <- cluster:events(Vm)]).
+
+a_forwarded_port_that_rejects_packets_only_delays_a_wake(Config) ->
+    {A, B} = join_at_forwarded_port(Config),
+    ok = sleeping:force(A, 200),
+    ok = sleeping:force(B, 200),
+    ok = sleeping:await_state(asleep, A, B),
+    assert_survives_rejects(Config, A, B).
+
+a_node_behind_a_nat_notices_a_kill_by_the_closed_port(Config) ->
+    {A, B} = connect_through_nat(Config),
+    ok = cluster:kill(A),
+    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?WAIT_MS)).
+
 %%%===================================================================
 %%% Steps
 %%%===================================================================
+
+connect_through_nat(Config) ->
+    masquerade(Config, home, keep_ports, "reject"),
+    #{a := Public, b := Private} = ?config(machines, Config),
+    A = netns:start(Config, Public, atom_to_list(?A), #{env => ?PATIENT}),
+    B = netns:start(Config, Private, atom_to_list(?B), #{env => ?PATIENT}),
+    ok = cluster:connect(B, A),
+    {A, B}.
+
+%% As with a published port of Docker. The record of b has the address of its router as its own.
+join_at_forwarded_port(Config) ->
+    masquerade(Config, home, keep_ports, "reject"),
+    rules(Config, home, [
+        "add chain ip nat arriving { type nat hook prerouting priority -100; }",
+        "add rule ip nat arriving iifname to_router udp dport 9100 dnat to 192.168.1.2"
+    ]),
+    A = start(Config, a, ?A, ?PATIENT),
+    B = start(Config, b, ?B, [{advertise, {"10.91.2.2", 9100}} | ?PATIENT]),
+    netns:join(A, {?B, {?HOME, 9100}}),
+    netns:await_members([A, B]),
+    ok = cluster:connect(A, B),
+    {A, B}.
+
+%% The home router rejects both directions for 4 s, and each node calls the other meanwhile.
+assert_survives_rejects(Config, A, B) ->
+    Channels = fun() -> [cluster:call(Vm, erlang, system_info, [dist_ctrl]) || Vm <- [A, B]] end,
+    Before = Channels(),
+    netns:sysctl(?config(machines, Config), home, "icmp_ratelimit", "0"),
+    rules(Config, home, [
+        "add set ip filter rejected { type inet_proto; flags timeout; }",
+        "add chain ip filter reloading { type filter hook forward priority 0; }",
+        "add rule ip filter reloading meta l4proto @rejected reject",
+        "add element ip filter rejected { 17 timeout 4s }"
+    ]),
+    Call = fun(From, To) -> cluster:call(From, erpc, call, [To, erlang, node, [], ?WAIT_MS]) end,
+    ?assertEqual([B, A], cluster:parallel([fun() -> Call(A, B) end, fun() -> Call(B, A) end])),
+    ?assertEqual(Before, Channels()).
 
 %% `Verdict' is for packets from outside that belong to no connection.
 masquerade(Config, Router, Ports, Verdict) ->

@@ -16,6 +16,7 @@
 %%% node     {secret, Id, Name}         secrets pid   a handshake needs the accepted secrets; reply with node_secret/3
 %%% node     {incoming, Stream, Peer}   acceptor pid  a peer opened a dist stream; claim it with dist_owner/3
 %%% node     {wake, Stream, Peer}       acceptor pid  the same for a stream of dist_reopen/3
+%%% node     check_vm                   owner         a peer waits for this node; reply with node_confirm_vm/1
 %%% node     {down, Reason}             owner         the endpoint failed; the handle is unusable
 %%% node     events                     gossip owner  events are queued; call gossip_take/2 until it returns []
 %%% node     addresses                  gossip owner  interfaces or links changed; recompute this node's addresses
@@ -104,6 +105,7 @@
     node_close/2,
     node_acceptor/2,
     node_secret/3,
+    node_confirm_vm/1,
     node_info/1,
     node_links/1,
     node_last_links/1,
@@ -152,6 +154,7 @@
     dist_move/2,
     node_port_closed/2,
     node_is_answering/2,
+    node_poll_vm/2,
     dist_owner/3,
     dist_peer/1,
     dist_port_token/1,
@@ -274,6 +277,7 @@
     secrets := pid(),
     handshake_timeout_ms := pos_integer(),
     longest_dial_ms := pos_integer(),
+    longest_hang_ms := pos_integer(),
     keep_alive_ms := pos_integer(),
     keep_alive_fixed := boolean(),
     idle_timeout_ms := pos_integer(),
@@ -746,6 +750,10 @@ node_acceptor(_Node, _Pid) -> not_loaded().
 -spec node_secret(node_handle(), Id :: non_neg_integer(), Secrets :: [binary()]) -> ok.
 node_secret(_Node, _Id, _Secrets) -> not_loaded().
 
+%% @doc Replies to `check_vm'.
+-spec node_confirm_vm(node_handle()) -> ok.
+node_confirm_vm(_Node) -> not_loaded().
+
 %% @doc Returns `address', `links' and `own_sockets' (counts), `small_buffer',
 %% `handshakes' and `migrations' (counts by outcome), and the
 %% socket's `sent_bytes' and `received_bytes'. `losses' counts by cause the links and channels that ended without an orderly
@@ -1085,6 +1093,11 @@ node_port_closed(_Node, _Address) -> not_loaded().
 %% @doc Whether this member has answered the dial under way, or keeps sending on a link.
 -spec node_is_answering(node_handle(), Name :: binary()) -> boolean().
 node_is_answering(_Node, _Name) -> not_loaded().
+
+%% @doc Like {@link node_is_answering/2}, but `false' while the VM of the member is stuck. Each call also
+%% asks the member for the next confirmation.
+-spec node_poll_vm(node_handle(), Name :: binary()) -> boolean().
+node_poll_vm(_Node, _Name) -> not_loaded().
 
 %% @doc Transfers a direction to another process. The stream closes when that process exits.
 -spec dist_owner(stream(), input | output | both, pid()) -> ok | {error, closed}.

@@ -5,8 +5,9 @@
 %%%
 %%% OTP's timer ends a set-up after `net_setuptime', also if the peer is only slow. On an overloaded host
 %%% that discards finished work, and the next attempt adds to the load. This timer takes the same messages
-%%% from `dist_util', and counts only the time in which the peer does not answer. If the user has set
-%%% `net_setuptime', the channel gets OTP's timer.
+%%% from `dist_util', and counts only the time in which the VM of the peer does not answer. Keep-alives
+%%% are no answers, because Rust sends them for a stuck VM too. If the user has set `net_setuptime', the
+%%% channel gets OTP's timer.
 -module(barrel_p2p_dist_timer).
 
 %% API
@@ -18,7 +19,7 @@
     %% the stream of the handshake, once it is open
     stream :: barrel_p2p_nif:stream() | undefined,
     setup_ms :: pos_integer(),
-    %% Ends the wait for a peer whose transport answers while its VM is stuck.
+    %% Ends the wait for a peer that keeps answering, and for a stuck VM of 0.6.0.
     deadline :: integer()
 }).
 
@@ -60,7 +61,7 @@ count_down(LeftMs, #timer{owner = Owner, setup_ms = SetupMs} = Timer) ->
 is_slow(#timer{peer = Peer, stream = Stream, deadline = Deadline}) ->
     ok = maybe_tick(Stream),
     barrel_p2p_time:time_left(Deadline) > 0 andalso not is_unreachable(Peer) andalso
-        barrel_p2p_endpoint:is_answering(Peer).
+        barrel_p2p_endpoint:poll_vm(Peer).
 
 %% A deaf peer keeps sending, so only its verdict ends the wait.
 is_unreachable(Peer) ->

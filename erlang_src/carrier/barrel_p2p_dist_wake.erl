@@ -113,7 +113,7 @@ await_up(Stream, Sleeper, LeftMs) ->
 
 %% How much of the last step counts against the peer.
 silent_ms(#{node := Node}) ->
-    case barrel_p2p_endpoint:is_answering(atom_to_binary(Node)) of
+    case barrel_p2p_endpoint:poll_vm(atom_to_binary(Node)) of
         true -> 0;
         false -> ?STEP_MS
     end.

@@ -38,6 +38,7 @@
     links/0,
     links_with_sleepers/0,
     is_answering/1,
+    poll_vm/1,
     path_report/0,
     socket_drops/0,
     request/2
@@ -106,9 +107,10 @@
 %%% API
 %%%===================================================================
 
+%% The priority lets a VM that is only busy answer `check_vm' in time.
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
-    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], [{spawn_opt, [{priority, high}]}]).
 
 %% @doc Opens the endpoint as a new incarnation, closing an open one first. Returns `{error, duplicate_name}' if another
 %% running node on this machine has the name. Every error is also logged, with a remedy.
@@ -258,12 +260,21 @@ index_links(Links) ->
     BestLast = lists:reverse(Preferred ++ Draining),
     maps:from_list([{Name, Link} || #{name := Name, client := false} = Link <- BestLast]).
 
-%% @doc Whether this member has answered the dial under way, or keeps sending on a link. A
-%% wait for it is then slow, and not in vain.
+%% @doc Whether this member has answered the dial under way, or keeps sending on a link. It
+%% does that also while its VM is stuck.
 -spec is_answering(Name :: binary()) -> boolean().
 is_answering(Name) ->
     case handle() of
         {ok, Handle} -> barrel_p2p_nif:node_is_answering(Handle, Name);
+        {error, closed} -> false
+    end.
+
+%% @doc Whether this member answers, and its VM runs. A wait for it is then slow, and not in vain. Call it
+%% at least once a second during the wait, because each call asks for the next confirmation.
+-spec poll_vm(Name :: binary()) -> boolean().
+poll_vm(Name) ->
+    case handle() of
+        {ok, Handle} -> barrel_p2p_nif:node_poll_vm(Handle, Name);
         {error, closed} -> false
     end.
 
@@ -417,6 +428,9 @@ handle_info({barrel_p2p, Handle, {down, Reason}}, #state{handle = Handle} = Stat
     notify_listeners(failed),
     barrel_p2p_endpoint_table:delete(open),
     {noreply, reopen(State#state{handle = undefined})};
+handle_info({barrel_p2p, Handle, check_vm}, State) ->
+    ok = barrel_p2p_nif:node_confirm_vm(Handle),
+    {noreply, State};
 handle_info(reopen, #state{handle = undefined} = State) ->
     {noreply, reopen(State)};
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{acceptor_monitor = Monitor} = State) ->

@@ -265,8 +265,16 @@ options(#{bind_to_device := Device} = Settings) ->
     Options#{
         device => Device,
         keep_alive_fixed => barrel_p2p_config:configured(keep_alive_ms),
-        longest_dial_ms => longest_dial_ms(Settings)
+        longest_dial_ms => longest_dial_ms(Settings),
+        longest_hang_ms => longest_hang_ms(Settings)
     }.
+
+%% A dial must not give up a stuck VM before the set-up of a channel does.
+longest_hang_ms(#{auth_handshake_timeout := Ms}) ->
+    case application:get_env(kernel, net_setuptime) of
+        {ok, Seconds} when is_number(Seconds) -> max(Ms, round(1000 * Seconds));
+        _ -> Ms
+    end.
 
 endpoint_value(relay_rate, infinity) -> undefined;
 endpoint_value(via, {tcp, {Host, Port}}) -> {unicode:characters_to_binary(barrel_p2p_host:text(Host)), Port};

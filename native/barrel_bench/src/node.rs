@@ -67,6 +67,7 @@ impl Node {
             listen: true,
             handshake_timeout: HANDSHAKE_TIMEOUT,
             longest_dial: HANDSHAKE_TIMEOUT,
+            longest_hang: HANDSHAKE_TIMEOUT,
             keep_alive: KEEP_ALIVE,
             is_keep_alive_fixed: false,
             idle_timeout: IDLE_TIMEOUT,

@@ -342,6 +342,15 @@ fn node_is_answering(node: ResourceArc<NodeHandle>, name: Binary<'_>) -> bool {
     }
 }
 
+/// Dirty, because it waits for the lock of a link.
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_poll_vm(node: ResourceArc<NodeHandle>, name: Binary<'_>) -> bool {
+    match (node.endpoint(), NodeName::parse(name.as_slice())) {
+        (Some(endpoint), Ok(name)) => endpoint.poll_vm(&name),
+        _ => false,
+    }
+}
+
 /// A public key, or `undefined`.
 fn public_key(term: Term<'_>) -> NifResult<Option<PublicKey>> {
     if term.is_atom() {

@@ -173,6 +173,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
         listen,
         handshake_timeout: millis(opts, atoms::handshake_timeout_ms())?,
         longest_dial: millis(opts, atoms::longest_dial_ms())?,
+        longest_hang: millis(opts, atoms::longest_hang_ms())?,
         keep_alive: millis(opts, atoms::keep_alive_ms())?,
         is_keep_alive_fixed: field(opts, atoms::keep_alive_fixed())?,
         idle_timeout: millis(opts, atoms::idle_timeout_ms())?,

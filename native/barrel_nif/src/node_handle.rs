@@ -13,7 +13,9 @@ use barrel_quic::identity::name::{NodeName, PeerName};
 use barrel_quic::identity::token::TokenTrust;
 use barrel_quic::identity::trust::TrustStore;
 use barrel_quic::link::Upper;
-use barrel_quic::seam::{Code, LinkEnd, LinkId, Peer, SecretAnswer, SecretRequest, StreamEvents};
+use barrel_quic::seam::{
+    Code, LinkEnd, LinkId, Peer, SecretAnswer, SecretRequest, StreamEvents, VmAnswer,
+};
 use barrel_quic::stream::Stream;
 use barrel_quic::stream::channel::Limits;
 use barrel_quic::util::pool::BACKGROUND;
@@ -57,6 +59,8 @@ pub(crate) struct Shared {
     pub(crate) handle: Mutex<Option<ResourceArc<NodeHandle>>>,
     /// Guards the last request id, and the secret requests that Erlang has not answered yet.
     secret_requests: Mutex<(u64, SecretRequests)>,
+    /// Guards the waits for `node_confirm_vm`. While there is one, the owner has the signal.
+    vm_checks: Mutex<Vec<VmAnswer>>,
     /// Guards the process that accepts incoming channels, and the channels that wait for one.
     acceptor: Mutex<Acceptor>,
     /// Guards a member's lock on its key directory, which is released with the endpoint.
@@ -118,6 +122,7 @@ impl NodeHandle {
             endpoint: Mutex::new(None),
             handle: Mutex::new(None),
             secret_requests: Mutex::default(),
+            vm_checks: Mutex::default(),
             acceptor: Mutex::default(),
             claim: Mutex::default(),
         });
@@ -196,6 +201,23 @@ impl Upper for Shared {
             &self.secrets,
             build(|env| (atoms::secret(), id, text(env, &name)).encode(env)),
         );
+    }
+
+    fn check_vm(&self, answer: VmAnswer) {
+        // A signal would be lost before the handle exists, and no later check would send another.
+        if self.handle.lock().is_none() {
+            return;
+        }
+        let is_first = {
+            let mut checks = self.vm_checks.lock();
+            let is_first = checks.is_empty();
+            checks.retain(|answer| !answer.is_closed());
+            checks.push(answer);
+            is_first
+        };
+        if is_first {
+            self.send_signal(&self.owner, atoms::check_vm());
+        }
     }
 
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>> {
@@ -292,6 +314,16 @@ fn node_acceptor<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, pid: LocalPid)
         let _ = env.send(&pid, message);
     }
     atoms::ok().encode(env)
+}
+
+#[rustler::nif]
+fn node_confirm_vm(node: ResourceArc<NodeHandle>) -> Atom {
+    let checks = std::mem::take(&mut *node.shared.vm_checks.lock());
+    for answer in checks {
+        // The wait may have ended meanwhile.
+        let _ = answer.send(());
+    }
+    atoms::ok()
 }
 
 #[rustler::nif]

@@ -28,7 +28,7 @@ pub(crate) mod atoms {
         congestion, patient, cubic, bbr,
         device, token, tokens,
         tcp, tcp_port, relay, relay_rate, via, path, direct,
-        udp, keep_alive_fixed, longest_dial_ms, older_release,
+        udp, keep_alive_fixed, longest_dial_ms, longest_hang_ms, check_vm, older_release,
         addresses, timeout_ms,
         input, output, both, forced, tofu, strict, strict_vouched, off, new, replace,
         // application streams

@@ -52,6 +52,8 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// Time limit of a dial whose peer keeps answering.
     pub longest_dial: Duration,
+    /// How long a dial waits for a peer that answers while its VM does not.
+    pub longest_hang: Duration,
     /// Interval of keep-alive packets on a silent link.
     pub keep_alive: Duration,
     /// That interval also holds for the links whose peer other members watch.

@@ -245,6 +245,13 @@ impl Endpoint {
         hub.is_some_and(|hub| hub.is_answering(name))
     }
 
+    /// Like [`is_answering`](Self::is_answering), but not while the VM of the member is stuck. Poll it:
+    /// each call also asks the member for the next confirmation.
+    pub fn poll_vm(&self, name: &NodeName) -> bool {
+        let hub = self.hub.lock().clone();
+        hub.is_some_and(|hub| hub.poll_vm(name))
+    }
+
     /// Makes a link to whichever member is at an address. `done` is called with its name, on a thread
     /// of this endpoint.
     pub fn identify(

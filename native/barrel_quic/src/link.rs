@@ -32,7 +32,9 @@ pub(crate) mod refusal;
 mod streams;
 pub mod table;
 mod token;
+mod translation;
 mod upper;
+mod vm_check;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -57,7 +59,9 @@ use crate::link::liveness::{Liveness, LivenessCheck};
 use crate::link::losses::Losses;
 use crate::link::migration::Migrator;
 use crate::link::token::{LinkToken, TokenUpdates};
+use crate::link::translation::{FEATURE_TRANSLATED, Translation};
 pub use crate::link::upper::Upper;
+use crate::link::vm_check::VmCheck;
 use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd};
 use crate::socket::paths::Paths;
 use crate::socket::routes::PathKind;
@@ -88,7 +92,7 @@ const MAX_STREAMS: u32 = 20_480;
 pub(crate) const FEATURE_MIGRATION: u64 = 2;
 
 /// Feature bit: application streams have the frames RECALL, RETURN and ARRIVED.
-pub(crate) const FEATURE_PIPE_NOTICES: u64 = 1 << 13;
+pub(crate) const FEATURE_PIPE_NOTICES: u64 = 1 << 15;
 
 /// What the hello of a peer has proven besides its key. [`Link`] describes the fields.
 struct Credentials {
@@ -125,6 +129,8 @@ pub(crate) struct Link {
     report_address: Notify,
     /// Guards the address of this end as the peer has reported it.
     seen: Mutex<Option<SocketAddr>>,
+    translation: Translation,
+    vm_check: VmCheck,
     /// Either end knows that the link was dialled at a UDP load balancer.
     is_balanced: AtomicBool,
     /// The peer must learn that. Awaited only by `write_control`.
@@ -239,6 +245,8 @@ impl Link {
             ping: Notify::new(),
             report_address: Notify::new(),
             seen: Mutex::default(),
+            translation: Translation::default(),
+            vm_check: VmCheck::default(),
             is_balanced: AtomicBool::new(false),
             report_balancer: Notify::new(),
             is_moved_on_request: AtomicBool::new(false),
@@ -246,6 +254,11 @@ impl Link {
             losses,
             migrator,
         })
+    }
+
+    /// Whether both ends have this feature bit.
+    fn has_feature(&self, bit: u64) -> bool {
+        self.peer.features & bit != 0
     }
 
     /// Whether this is the peer's key, or a previous key that vouches for the current one.
@@ -478,6 +491,7 @@ impl Link {
                 end = self.accept_streams(hub) => end,
                 never = hub.steer(self) => never,
                 never = hub.adapt_keep_alives(self) => never,
+                never = self.answer_vm_checks(&*hub.upper) => never,
                 () = self.read_control(recv, watchdog) => self.conn.closed().await,
                 () = self.write_control(send) => self.conn.closed().await,
                 () = watch_token => self.conn.closed().await,
@@ -517,9 +531,16 @@ impl Link {
                 Ok(Control::Balanced) => self.is_balanced.store(true, Ordering::Relaxed),
                 Ok(Control::Overflow) => self.conn.note_peer_overflow(),
                 Ok(Control::Seen(address)) if self.peer.dialled => {
-                    *self.seen.lock() = Some(address)
+                    *self.seen.lock() = Some(address);
+                    self.check_translation(address.ip());
+                }
+                Ok(Control::Seen(address)) if self.has_feature(FEATURE_TRANSLATED) => {
+                    self.check_translation(address.ip());
                 }
                 Ok(Control::Seen(_)) => return self.close(Code::Protocol),
+                Ok(Control::Translated(ip)) => self.translation.note_report(ip),
+                Ok(Control::CheckVm) => self.vm_check.checked.notify_one(),
+                Ok(Control::VmRuns) => self.vm_check.confirmations.lock().note_confirmation(),
                 Ok(Control::Revoked(revocation)) => {
                     let token = self.token.as_ref().ok_or(Code::Protocol);
                     if let Err(code) = token.and_then(|token| token.handle_revocation(revocation)) {
@@ -602,6 +623,9 @@ impl Link {
                 () = self.report_address.notified() => Control::Seen(self.remote()).encode(),
                 () = self.report_balancer.notified() => Control::Balanced.encode(),
                 () = self.conn.overflowed() => Control::Overflow.encode(),
+                ip = self.translation.next_report() => Control::Translated(ip).encode(),
+                () = self.vm_check.send_check.notified() => Control::CheckVm.encode(),
+                () = self.vm_check.send_confirmation.notified() => Control::VmRuns.encode(),
                 bytes = TokenUpdates::next(updates.as_mut()) => bytes,
                 () = sleep(linger), if idle => {
                     let mut counts = self.counts.lock();

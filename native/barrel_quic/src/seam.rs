@@ -492,6 +492,9 @@ pub struct SecretRequest {
 /// Receives the answer to a [`SecretRequest`].
 pub type SecretAnswer = tokio::sync::oneshot::Sender<Vec<Secret>>;
 
+/// Receives the confirmation that the VM of this node runs.
+pub type VmAnswer = tokio::sync::oneshot::Sender<()>;
+
 /// What carries the datagrams of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkPath {

@@ -219,6 +219,11 @@ impl UnverifiedHello {
 }
 
 impl Verified {
+    /// The feature bits, which the secret has not proven yet.
+    pub fn features(&self) -> u64 {
+        self.0.hello.features
+    }
+
     /// Checks the proof against `secret` in constant time.
     pub fn prove(self, secret: &Secret) -> Result<Proven, Reject> {
         self.prove_any(std::slice::from_ref(secret))

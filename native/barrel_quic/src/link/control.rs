@@ -10,6 +10,9 @@
 //! | 7: u8 | milliseconds: u64, BE               |      KEEP_ALIVE
 //! | 8: u8 | 0: u64                              |      BALANCED
 //! | 9: u8 | 0: u64                              |      OVERFLOW
+//! | 10: u8 | 0: u64                             |      CHECK_VM
+//! | 11: u8 | 0: u64                             |      VM_RUNS
+//! | 12: u8 | 0: u64 | address: 16 bytes         |      TRANSLATED
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +33,9 @@ const CLUSTER: u8 = 6;
 const KEEP_ALIVE: u8 = 7;
 const BALANCED: u8 = 8;
 const OVERFLOW: u8 = 9;
+const CHECK_VM: u8 = 10;
+const VM_RUNS: u8 = 11;
+const TRANSLATED: u8 = 12;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +49,7 @@ pub(crate) enum Control {
     /// Has no content. Its acknowledgement answers a [liveness check](crate::link::liveness), and its
     /// source address shows that the sender has [migrated](crate::link::migration).
     Ping,
-    /// The address from which the acceptor receives the packets of the initiator.
+    /// The address at which the sender sees the other end.
     Seen(SocketAddr),
     /// The authority has revoked a token. Only between nodes with tokens.
     Revoked(Revocation),
@@ -57,6 +63,25 @@ pub(crate) enum Control {
     Balanced,
     /// The socket of the sender has dropped datagrams, so a loss need not mean congestion.
     Overflow,
+    /// Asks the peer to [confirm that its VM runs](crate::link::vm_check).
+    CheckVm,
+    /// Answers [`Control::CheckVm`].
+    VmRuns,
+    /// The address in a [`Control::Seen`] is not one of the sender's machine.
+    Translated(IpAddr),
+}
+
+fn to_octets(ip: IpAddr) -> [u8; 16] {
+    match ip {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    }
+}
+
+async fn read_ip(from: &mut impl Source) -> Result<IpAddr, StreamEnd> {
+    let mut octets = [0; 16];
+    from.fill(&mut octets).await?;
+    Ok(IpAddr::from(octets).to_canonical())
 }
 
 impl Control {
@@ -67,16 +92,16 @@ impl Control {
             Self::Ping => head(PING, 0),
             Self::Balanced => head(BALANCED, 0),
             Self::Overflow => head(OVERFLOW, 0),
+            Self::CheckVm => head(CHECK_VM, 0),
+            Self::VmRuns => head(VM_RUNS, 0),
+            Self::Translated(ip) => [&head(TRANSLATED, 0)[..], &to_octets(*ip)].concat(),
             Self::KeepAlive(interval) => head(
                 KEEP_ALIVE,
                 interval.as_millis().try_into().unwrap_or(u64::MAX),
             ),
             Self::Seen(address) => {
-                let ip = match address.ip() {
-                    IpAddr::V4(ip) => ip.to_ipv6_mapped(),
-                    IpAddr::V6(ip) => ip,
-                };
-                [&head(SEEN, address.port().into())[..], &ip.octets()].concat()
+                let ip = to_octets(address.ip());
+                [&head(SEEN, address.port().into())[..], &ip].concat()
             }
             Self::Revoked(revocation) => [head(REVOKED, 0), revocation.encode()].concat(),
             Self::Chain(chain) => [&head(CHAIN, chain.len() as u64)[..], chain].concat(),
@@ -105,11 +130,10 @@ impl Control {
             (BALANCED, Ok(0)) => Ok(Self::Balanced),
             (OVERFLOW, Ok(0)) => Ok(Self::Overflow),
             (KEEP_ALIVE, _) => Ok(Self::KeepAlive(Duration::from_millis(value))),
-            (SEEN, Ok(port @ 1..)) => {
-                let mut ip = [0; 16];
-                from.fill(&mut ip).await?;
-                Ok(Self::Seen((IpAddr::from(ip).to_canonical(), port).into()))
-            }
+            (SEEN, Ok(port @ 1..)) => Ok(Self::Seen((read_ip(from).await?, port).into())),
+            (TRANSLATED, Ok(0)) => Ok(Self::Translated(read_ip(from).await?)),
+            (CHECK_VM, Ok(0)) => Ok(Self::CheckVm),
+            (VM_RUNS, Ok(0)) => Ok(Self::VmRuns),
             (REVOKED, Ok(0)) => {
                 let mut revocation = [0; REVOCATION_SIZE];
                 from.fill(&mut revocation).await?;
@@ -156,6 +180,9 @@ pub(super) mod tests {
             Control::Ping,
             Control::Balanced,
             Control::Overflow,
+            Control::CheckVm,
+            Control::VmRuns,
+            Control::Translated([192, 0, 2, 1].into()),
             Control::KeepAlive(Duration::from_millis(u64::MAX)),
             four,
             six,
@@ -177,9 +204,10 @@ pub(super) mod tests {
         let of_tokens = [(REVOKED, 1), (CHAIN, 0), too_long, (CHAIN, u64::MAX)];
         let of_clusters = [0, 1, 9, 65].map(|length| (CLUSTER, length));
         for (kind, value) in [
-            [(0, 1), (10, 0), (SEEN, 0), (SEEN, 65_536)],
+            [(0, 1), (13, 0), (SEEN, 0), (SEEN, 65_536)],
             of_tokens,
             of_clusters,
+            [(CHECK_VM, 1), (VM_RUNS, 1), (TRANSLATED, 1), (255, 0)],
         ]
         .concat()
         {

@@ -134,6 +134,22 @@ pub(crate) async fn write_hello(
     })
 }
 
+/// Reads the hello of the acceptor, and calls `confirm` for each [empty one](super::vm_check) before it.
+pub(crate) async fn read_answer(
+    recv: &mut impl Source,
+    confirm: impl Fn(),
+) -> Result<Vec<u8>, HandshakeFailure> {
+    loop {
+        let hello = read_hello(recv).await?;
+        if !hello.is_empty() {
+            return Ok(hello);
+        }
+        confirm();
+        // A stranger may send thousands.
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Reads one hello.
 pub(crate) async fn read_hello(recv: &mut impl Source) -> Result<Vec<u8>, HandshakeFailure> {
     let mut len = [0; 2];

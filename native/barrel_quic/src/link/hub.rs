@@ -61,6 +61,8 @@ use crate::link::losses::Losses;
 use crate::link::policy::Trouble;
 use crate::link::policy::budget::Budget;
 use crate::link::table::LinkTable;
+use crate::link::translation::FEATURE_TRANSLATED;
+use crate::link::vm_check::FEATURE_VM_CHECK;
 use crate::link::{FEATURE_MIGRATION, FEATURE_PIPE_NOTICES, Link};
 use crate::seam::{Code, LinkId, Peer};
 use crate::socket::icmp::ClosedPort;
@@ -91,6 +93,7 @@ pub(crate) struct Hub {
     tokens: Option<Arc<TokenTrust>>,
     pub(crate) handshake_timeout: Duration,
     longest_dial: Duration,
+    longest_hang: Duration,
     pub(crate) engine: Arc<Engine>,
     pub(crate) paths: Arc<Paths>,
     /// Links may migrate to other paths.
@@ -153,6 +156,7 @@ impl Hub {
             tokens: config.tokens.clone(),
             handshake_timeout: config.handshake_timeout,
             longest_dial: config.longest_dial,
+            longest_hang: config.longest_hang,
             engine,
             paths,
             migration: config.migration,
@@ -192,7 +196,7 @@ impl Hub {
         self.started.elapsed()
     }
 
-    /// Starts a liveness check on each link to an address whose port ICMP reported as closed.
+    /// Starts a liveness check on each link whose peer's own port ICMP reported as closed.
     pub(crate) fn port_closed(self: &Arc<Self>, report: ClosedPort) {
         let address = canonical(report.remote);
         let links: Vec<Arc<Link>> = {
@@ -203,10 +207,11 @@ impl Hub {
                 .collect()
         };
         for link in links {
-            match self.ends_at_balancer(&link) {
-                true => link.doubt_path(Trouble::Silence),
-                false => self.handle_closed_port(&link),
+            if self.ends_at_middlebox(&link) {
+                link.doubt_path(Trouble::Silence);
+                continue;
             }
+            self.handle_closed_port(&link);
             // A firewall may reject the dials from other ports, and pass the link.
             if self.paths.local(link.path()).port() == report.local_port {
                 self.witness_on_link(&link);
@@ -244,6 +249,8 @@ impl Hub {
         let is_ephemeral = self.new_key.as_ref().is_some_and(is_new);
         let is_outside = self.hidden && !self.trust.has_seen_member();
         FEATURES
+            | FEATURE_VM_CHECK
+            | FEATURE_TRANSLATED
             | FEATURE_PIPE_NOTICES
             | if self.migration { FEATURE_MIGRATION } else { 0 }
             | if is_outside { FEATURE_NOT_JOINED } else { 0 }

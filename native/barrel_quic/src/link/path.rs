@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Link;
+use super::translation::FEATURE_TRANSLATED;
 use crate::link::hub::Hub;
 use crate::link::policy::traffic::SAMPLE_INTERVAL;
 use crate::seam::{Candidate, LinkPath, MigrateError};
@@ -18,7 +19,7 @@ use crate::socket::tunnels::{Hop, Tunnel, TunnelIo};
 /// The longest extra wait for the peer to follow after a migration has timed out.
 const MIGRATION_GRACE: Duration = Duration::from_secs(1);
 
-/// How often an acceptor checks whether its peer has another address, as after a restart of its router.
+/// How often a link checks whether its peer has another address, as after a restart of its router.
 /// The checks fall on the traffic samples, so they need no wake-up of their own.
 const ADDRESS_CHECK_SECS: u64 = 2 * SAMPLE_INTERVAL.as_secs();
 
@@ -114,9 +115,10 @@ impl Link {
         )
     }
 
-    /// On the acceptor, reports each new address of a non-loopback initiator to it. Never ends.
+    /// Reports each new address of a non-loopback peer to it. Never ends.
     pub(super) async fn watch_address(&self, hub: &Hub) {
-        if self.peer.dialled || self.remote().ip().is_loopback() {
+        let is_understood = !self.peer.dialled || self.has_feature(FEATURE_TRANSLATED);
+        if !is_understood || self.remote().ip().is_loopback() {
             return std::future::pending().await;
         }
         loop {

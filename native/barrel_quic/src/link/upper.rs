@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::identity::name::NodeName;
 use crate::link::Directory;
-use crate::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents};
+use crate::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, VmAnswer};
 use crate::stream::Stream;
 
 /// What the layer above does for the endpoint as a whole. Called on the I/O
@@ -14,6 +14,11 @@ use crate::stream::Stream;
 pub trait Upper: Send + Sync + 'static {
     /// A peer's hello needs the secrets that are accepted from that name.
     fn secret(&self, request: SecretRequest);
+    /// A peer waits for this node. The VM answers as soon as its schedulers run.
+    fn check_vm(&self, answer: VmAnswer) {
+        // The wait may have ended.
+        let _ = answer.send(());
+    }
     /// A peer opens a stream; `None` refuses it.
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>>;
     /// A link to this peer is up.

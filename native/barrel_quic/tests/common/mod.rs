@@ -26,7 +26,7 @@ use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::identity::{Identity, PublicKey};
 use barrel_quic::link::{Directory, Upper};
 use barrel_quic::seam::{
-    LinkEnd, LinkId, OpenError, OpenRequest, Peer, SecretRequest, StreamEnd, StreamEvents,
+    LinkEnd, LinkId, OpenError, OpenRequest, Peer, SecretRequest, StreamEnd, StreamEvents, VmAnswer,
 };
 use barrel_quic::stream::Stream;
 use barrel_quic::stream::channel::{Channel, Limits, Sent, StreamNotifier};
@@ -300,6 +300,8 @@ pub(crate) struct Recorder {
     pub(crate) secret_requests: Watched<Vec<PeerName>>,
     /// If set, the requests for a secret wait here.
     pub(crate) held_requests: parking_lot::Mutex<Option<Vec<SecretRequest>>>,
+    /// If set, the checks of the VM wait here.
+    pub(crate) held_checks: parking_lot::Mutex<Option<Vec<VmAnswer>>>,
     secrets: Vec<Vec<u8>>,
     limits: Limits,
     directory: Option<Arc<dyn Directory>>,
@@ -314,6 +316,13 @@ pub(crate) fn secrets(secrets: &[impl AsRef<[u8]>]) -> Vec<Secret> {
 }
 
 impl Upper for Recorder {
+    fn check_vm(&self, answer: VmAnswer) {
+        match &mut *self.held_checks.lock() {
+            Some(held) => held.push(answer),
+            None => answer.send(()).unwrap(),
+        }
+    }
+
     fn secret(&self, request: SecretRequest) {
         if let Some(held) = &mut *self.held_requests.lock() {
             return held.push(request);
@@ -446,6 +455,7 @@ impl Plan {
             incoming: Watched::new(Vec::new()),
             byte_streams: Watched::new(Vec::new()),
             held_requests: Default::default(),
+            held_checks: Default::default(),
             secret_requests: Watched::new(Vec::new()),
             secrets: [std::slice::from_ref(&self.secret), self.accepted.as_slice()].concat(),
             limits: self.limits,
@@ -476,6 +486,7 @@ impl Plan {
             listen: self.name.member().is_some(),
             handshake_timeout: self.handshake_timeout,
             longest_dial: self.longest_dial.unwrap_or(self.handshake_timeout),
+            longest_hang: 2 * self.handshake_timeout,
             keep_alive: self.keep_alive,
             is_keep_alive_fixed: true,
             idle_timeout: self.idle_timeout,

@@ -20,6 +20,41 @@ fn hold_requests(node: &Node) {
     *node.recorder.held_requests.lock() = Some(Vec::new());
 }
 
+fn hang_vm(node: &Node) {
+    hold_requests(node);
+    *node.recorder.held_checks.lock() = Some(Vec::new());
+}
+
+#[test]
+fn a_dial_ends_when_the_vm_of_the_acceptor_is_stuck() {
+    let longest = Duration::from_secs(3600);
+    let (a, b) = (start("a@127.0.0.1", longest), start("b@127.0.0.1", longest));
+    hang_vm(&b);
+    let opening = a.start_open(&b);
+    poll_until("only the transport answers", || {
+        (a.endpoint.is_answering(&b.name()) && !a.endpoint.poll_vm(&b.name())).then_some(())
+    });
+    let error = opening.wait().err();
+    assert_eq!(error, Some(OpenError::Unreachable(vec![b.address()])));
+}
+
+#[test]
+fn either_end_of_a_link_finds_a_stuck_vm_and_its_recovery() {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let _streams = a.pair(&b);
+    for (waiting, stuck) in [(&a, &b), (&b, &a)] {
+        let (endpoint, name) = (&waiting.endpoint, stuck.name());
+        hang_vm(stuck);
+        poll_until("only the transport answers", || {
+            (!endpoint.poll_vm(&name) && endpoint.is_answering(&name)).then_some(())
+        });
+        for answer in stuck.recorder.held_checks.lock().take().unwrap() {
+            let _ = answer.send(());
+        }
+        poll_until("the VM answers", || endpoint.poll_vm(&name).then_some(()));
+    }
+}
+
 #[test]
 fn a_dial_waits_for_an_acceptor_that_answers() {
     let longest = Duration::from_secs(60);
@@ -27,9 +62,10 @@ fn a_dial_waits_for_an_acceptor_that_answers() {
     hold_requests(&b);
     assert!(!a.endpoint.is_answering(&b.name()));
     let (began, opening) = (Instant::now(), a.start_open(&b));
-    poll_until("both timeouts have passed", || {
-        (began.elapsed() > 2 * TIMEOUT).then_some(())
-    });
+    poll_until(
+        "the timeouts and the time of a stuck VM have passed",
+        || (began.elapsed() > 3 * TIMEOUT).then_some(()),
+    );
     assert!(a.endpoint.is_answering(&b.name()));
     for request in b.recorder.held_requests.lock().take().unwrap() {
         assert!(request.answer.send(secrets(&[SECRET])).is_ok());

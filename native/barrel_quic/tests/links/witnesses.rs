@@ -61,6 +61,22 @@ fn another_link_ends_with_the_report_of_a_witness() {
 }
 
 #[test]
+fn a_closed_port_at_a_nat_starts_no_check_and_a_witness_ends_the_link() {
+    let (cluster, [a, b]) = start_watched();
+    cluster.neighbours.lock().push(b.key());
+    cluster.change(&b, |member| member.outside = Some(b.address()));
+    let (near, _far) = a.pair(&b);
+    let (name, incarnation) = (b.name(), b.plan.incarnation);
+    drop(b.endpoint);
+    near.send(b"finds the closed port");
+    poll_until("a silent link", || a.endpoint.links()[0].silent_for);
+    assert_eq!(a.endpoint.links()[0].doubts, 0);
+    a.endpoint.handle_death_report(&name, incarnation);
+    let end = LinkEnd::Local(Code::ReportedDead);
+    assert_eq!(near.ended(), StreamEnd::Link(end));
+}
+
+#[test]
 fn a_probe_makes_no_witness() {
     let (_cluster, [a, b]) = start_watched();
     let (_near, far) = open_gossip(&a, &b);

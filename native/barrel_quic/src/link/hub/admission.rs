@@ -2,12 +2,13 @@
 //!
 //! [`refusal`](crate::link::refusal) lists all checks in their order, with their close codes.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::pins::pin_when_due;
 use super::{FEATURE_EPHEMERAL_KEY, FEATURE_NOT_JOINED, Hub, Sleeper};
@@ -19,6 +20,7 @@ use crate::identity::token::TokenRefusal;
 use crate::identity::trust::{PeerContext, PendingPinGuard};
 use crate::link::handshake;
 use crate::link::refusal::HandshakeFailure;
+use crate::link::vm_check::{self, FEATURE_VM_CHECK};
 use crate::link::{Credentials, Link};
 use crate::seam::{Code, LinkEnd, Peer, SecretRequest};
 use crate::socket::routes::canonical;
@@ -84,6 +86,10 @@ impl Hub {
         // With a token, a secret only says that the name is not excluded.
         let secrets = match &sleeper {
             Some(sleeper) => vec![sleeper.secret.clone()],
+            None if verified.features() & self.features() & FEATURE_VM_CHECK != 0 => {
+                self.confirm_until_secrets(conn, &mut send, verified.name())
+                    .await?
+            }
             None => self.request_secrets(verified.name()).await?,
         };
         let (hello, secret) = match tokens {
@@ -112,6 +118,33 @@ impl Hub {
             !sleeper.has_token && hello.proves(&sleeper.secret)
         };
         (sleeper.is(hello.key(), hello.incarnation()) && has_proof).then_some(sleeper)
+    }
+
+    /// Asks for the secrets, and meanwhile [confirms](vm_check) to the initiator that the VM runs. The
+    /// first empty hello does not wait for the VM: it shows that further ones are due.
+    async fn confirm_until_secrets(
+        &self,
+        conn: &Connection,
+        send: &mut SendStream,
+        name: &PeerName,
+    ) -> Result<Vec<Secret>, HandshakeFailure> {
+        let mut secrets = pin!(self.request_secrets(name));
+        if let Ok(secrets) = timeout(vm_check::INTERVAL / 2, &mut secrets).await {
+            return secrets;
+        }
+        loop {
+            handshake::write_hello(send, &[]).await?;
+            let confirmed = async {
+                sleep(vm_check::INTERVAL).await;
+                vm_check::await_own_vm(&*self.upper).await;
+            };
+            tokio::select! {
+                biased;
+                secrets = &mut secrets => return secrets,
+                end = conn.closed() => return Err(HandshakeFailure::Ended(end)),
+                () = confirmed => {}
+            }
+        }
     }
 
     /// Asks the layer above, which may also exclude the name. Returns at least one secret.

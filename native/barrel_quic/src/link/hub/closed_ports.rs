@@ -39,6 +39,10 @@ impl Hub {
         let Some(icmp) = self.paths.icmp() else {
             return false;
         };
+        let sleeper = self.sleepers.find_at(address);
+        if sleeper.is_some_and(|sleeper| sleeper.is_behind_middlebox) {
+            return false;
+        }
         let is_due = icmp.ports.lock().poll_check(Instant::now(), address);
         if is_due && let Some(request) = probe::version_request() {
             let (socket_id, remote) = (MAIN, canonical(address));

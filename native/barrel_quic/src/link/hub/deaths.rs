@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Hub;
+use crate::link::translation::FEATURE_TRANSLATED;
 use crate::link::{Link, Member};
 use crate::seam::{Code, LinkEnd};
 use crate::socket::routes::{Path, PathKind};
@@ -59,7 +60,8 @@ impl Hub {
         matches!(result, Ok(Err(cause)) if cause.kind() == ErrorKind::ConnectionRefused)
     }
 
-    /// Starts a liveness check on the tunnelled links whose peer a member has reported as dead.
+    /// Starts a liveness check on the links whose peer a member has reported as dead, if no closed port
+    /// can show that to them.
     pub(crate) fn handle_death_report(&self, is_reported: impl Fn(&Link) -> bool) {
         if self.paths.icmp().is_none() {
             return;
@@ -67,7 +69,7 @@ impl Hub {
         let links = self.links();
         for link in links {
             if is_reported(&link)
-                && (link.path().kind() != PathKind::Direct || self.ends_at_balancer(&link))
+                && (link.path().kind() != PathKind::Direct || self.ends_at_middlebox(&link))
             {
                 link.reported_dead.notify_one();
             }
@@ -87,13 +89,21 @@ impl Hub {
         }
     }
 
-    /// Whether the address of a direct link is that of a load balancer, which may only be restarting.
-    pub(super) fn ends_at_balancer(&self, link: &Link) -> bool {
+    /// Whether the address of a direct link is that of a NAT or a load balancer. Its closed port says
+    /// nothing about the peer, because it may only be loading its rules, or restarting.
+    pub(super) fn ends_at_middlebox(&self, link: &Link) -> bool {
+        if link.is_translated() {
+            return true;
+        }
         let ip = link.remote().ip();
-        link.is_balanced.load(Ordering::Relaxed)
-            && !self
-                .member_of(link)
-                .is_some_and(|member| is_own_host(&member, ip))
+        let is_balanced = link.is_balanced.load(Ordering::Relaxed);
+        // An older peer reports no translation, so only its record shows one.
+        let is_unconfirmed = !link.has_feature(FEATURE_TRANSLATED) && !ip.is_loopback();
+        match self.member_of(link) {
+            Some(member) if is_balanced || is_unconfirmed => !is_own_host(&member, ip),
+            Some(member) => member.outside.is_some_and(|outside| outside.ip() == ip),
+            None => is_balanced,
+        }
     }
 
     fn member_of(&self, link: &Link) -> Option<Member> {

@@ -261,6 +261,7 @@ impl Hub {
                     dial.scope.send_replace(request.scope);
                 }
                 expects_other_key = dial.key != request.key;
+                dial.progress.note_request();
                 dial.waiting.push(waiter);
             } else {
                 if request.secrets.is_empty() {
@@ -641,7 +642,7 @@ impl Hub {
         let local = self.local_node(conn);
         let hello = local.seal(Role::Initiator, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;
-        let answer = handshake::read_hello(&mut recv).await?;
+        let answer = target.progress.await_hello(&mut recv).await?;
         let verified = local.verify(&answer, Role::Acceptor, &exporter)?;
         let hello = match tokens {
             Some(tokens) => handshake::prove_token(verified, tokens)?,

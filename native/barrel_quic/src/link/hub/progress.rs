@@ -3,7 +3,8 @@
 //! A peer that answers is slow and not dead. Giving it up would discard the work of both ends, and
 //! the next dial would add to their load. So a dial ends after a silence, and otherwise only at
 //! [`longest_dial`](crate::config::Config::longest_dial), because the answers of a handshake are not
-//! authenticated.
+//! authenticated. The hello of the acceptor needs its VM, so a dial also ends when
+//! [that is stuck](crate::link::vm_check).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,19 +12,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Hub;
-use crate::engine::{Connection, RESTART_AFTER};
+use crate::engine::{Connection, RESTART_AFTER, RecvStream};
 use crate::identity::name::NodeName;
+use crate::link::handshake;
+use crate::link::refusal::HandshakeFailure;
+use crate::link::vm_check::{Confirmations, STARVED_DELAY};
 use crate::socket::routes::canonical;
 
 /// The interval at which an attempt looks for datagrams. No event reports a Retry.
 const STEP: Duration = Duration::from_millis(500);
 
-/// Shared by all attempts of one dial. The lock guards the addresses that have answered.
+/// Shared by all attempts of one dial. The lock guards their answers.
 #[derive(Clone, Default)]
-pub(super) struct Progress(Arc<Mutex<BTreeSet<SocketAddr>>>);
+pub(super) struct Progress(Arc<Mutex<Answers>>);
+
+#[derive(Default)]
+struct Answers {
+    addresses: BTreeSet<SocketAddr>,
+    /// Set while the acceptor reports that its hello waits for its VM.
+    vm_wait: Option<VmWait>,
+}
+
+struct VmWait {
+    /// The latest confirmation of the peer, or the latest request for the dial.
+    since: Instant,
+    confirmations: Confirmations,
+}
 
 /// Why an attempt ends before its TLS handshake does.
 pub(super) enum Stall {
@@ -35,16 +52,63 @@ pub(super) enum Stall {
 
 impl Progress {
     pub(super) fn note_answer(&self, conn: &Connection) {
-        self.0.lock().insert(canonical(conn.remote_address()));
+        let address = canonical(conn.remote_address());
+        self.0.lock().addresses.insert(address);
     }
 
     /// Call it when the attempt at this address has failed. The answer may have been another node's.
     pub(super) fn forget_answer(&self, address: SocketAddr) {
-        self.0.lock().remove(&canonical(address));
+        self.0.lock().addresses.remove(&canonical(address));
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        !self.0.lock().is_empty()
+        !self.0.lock().addresses.is_empty()
+    }
+
+    /// Reads the hello of the acceptor, and records its confirmations until then.
+    pub(super) async fn await_hello(
+        &self,
+        recv: &mut RecvStream,
+    ) -> Result<Vec<u8>, HandshakeFailure> {
+        let confirm = || {
+            self.0.lock().vm_wait = Some(VmWait {
+                since: Instant::now(),
+                confirmations: Confirmations::default(),
+            });
+        };
+        let hello = handshake::read_answer(recv, confirm).await;
+        self.0.lock().vm_wait = None;
+        hello
+    }
+
+    /// A request that joins the dial gives a stuck VM the whole time again.
+    pub(super) fn note_request(&self) {
+        if let Some(wait) = &mut self.0.lock().vm_wait {
+            wait.since = Instant::now();
+        }
+    }
+
+    /// Whether the peer has answered, and nothing shows that its VM is stuck.
+    fn poll_vm(&self) -> bool {
+        let mut answers = self.0.lock();
+        match &mut answers.vm_wait {
+            Some(wait) => wait.confirmations.poll(Instant::now()),
+            None => !answers.addresses.is_empty(),
+        }
+    }
+
+    /// Ends when the VM of the peer has been stuck for this long.
+    async fn await_hang(&self, longest: Duration) {
+        let is_over = |wait: &VmWait| wait.since.elapsed() >= longest;
+        loop {
+            let due = Instant::now() + STEP;
+            sleep(STEP).await;
+            // After a late step, a confirmation may wait in the socket.
+            let is_in_time = due.elapsed() <= STARVED_DELAY;
+            if is_in_time && self.0.lock().vm_wait.as_ref().is_some_and(is_over) {
+                return;
+            }
+        }
     }
 }
 
@@ -60,6 +124,18 @@ impl Hub {
         self.is_dial_answered(name) || self.links_to(name).iter().any(|link| link.is_answering())
     }
 
+    /// Like [`is_answering`](Self::is_answering), but not while the VM of the member is stuck.
+    pub(crate) fn poll_vm(&self, name: &NodeName) -> bool {
+        let mut is_running = {
+            let table = self.table.lock();
+            (table.dials.get(name)).is_some_and(|dial| dial.progress.poll_vm())
+        };
+        for link in self.links_to(name) {
+            is_running |= link.poll_vm() && link.is_answering();
+        }
+        is_running
+    }
+
     /// Runs a dial. `None`: its time is over.
     ///
     /// # Cancel safety
@@ -73,7 +149,8 @@ impl Hub {
         let unanswered = async {
             sleep(self.handshake_timeout).await;
             if progress.is_answered() {
-                sleep_until(end).await;
+                // Either limit ends the dial.
+                let _ = timeout_at(end, progress.await_hang(self.longest_hang)).await;
             }
         };
         tokio::select! {

@@ -35,6 +35,8 @@ pub struct Sleeper {
     pub(super) peer: Peer,
     pub(super) secret: Secret,
     pub(super) has_token: bool,
+    /// The address is that of a NAT or a load balancer.
+    pub(super) is_behind_middlebox: bool,
     pub(super) since: Instant,
     rtt: Duration,
     /// Guards the callback, which a withdrawal takes.
@@ -143,6 +145,7 @@ impl Hub {
             peer: link.peer.clone(),
             secret: link.secret.clone(),
             has_token: link.token.is_some(),
+            is_behind_middlebox: self.ends_at_middlebox(link),
             since: Instant::now(),
             rtt: *link.rtt.lock(),
             on_withdrawal: Mutex::new(Some(on_withdrawal)),

@@ -4,6 +4,9 @@
 //! process does. Only the packets that a living peer sends on its own tell the two apart. So a
 //! *witness* of a death must have missed such a packet, which a neighbour of the peer gets each second.
 //! Other links and sleeping channels wait for the report of a witness, or for the verdict of membership.
+//!
+//! A NAT that rejects packets also stops those of the peer. So a link to its address is never a witness
+//! ([`Hub::ends_at_middlebox`]).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
