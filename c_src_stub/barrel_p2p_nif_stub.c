@@ -132,6 +132,7 @@
     F(dist_reopen,            3) \
     F(dist_backlog,           3) \
     F(dist_move,              2) \
+    F(dist_keep,              2) \
     F(node_port_closed,       2) \
     F(node_is_answering,      2) \
     F(node_poll_vm,           2) \

@@ -58,7 +58,9 @@ prep_stop(State) ->
     ok = barrel_p2p_departure:prepare_stop(),
     ok = barrel_p2p_sup:stop_coordination(),
     _ = barrel_p2p_join:leave(),
+    Deadline = barrel_p2p_time:deadline(?WAKE_MS),
     ok = barrel_p2p_dist_ctrl:await_awake(?WAKE_MS),
+    ok = barrel_p2p_dist_closer:await_backlogs(barrel_p2p_time:time_left(Deadline)),
     State.
 
 -spec stop(state()) -> ok.

@@ -20,6 +20,7 @@
 %%%   barrel_p2p_dist_watch    stands in for the ticks of sleeping channels
 %%%   barrel_p2p_addresses     chooses the addresses that this node announces
 %%%   barrel_p2p_dist_global   ends sleeping channels together with awake ones
+%%%   barrel_p2p_ended_channels  announces the end of a sleeping channel through other members
 %%%   barrel_p2p_dist_gc       closes idle channels
 %%%   barrel_p2p_streams       hands incoming streams to their acceptors
 %%%   barrel_p2p_mesh          connects all members of a full mesh
@@ -134,6 +135,7 @@ init([]) ->
         worker(barrel_p2p_dist_watch),
         worker(barrel_p2p_addresses),
         worker(barrel_p2p_dist_global),
+        worker(barrel_p2p_ended_channels),
         worker(barrel_p2p_dist_gc),
         worker(barrel_p2p_streams),
         worker(barrel_p2p_mesh),

@@ -17,7 +17,10 @@
     a_disconnect_reaches_the_peer_after_the_last_message/1,
     a_disconnect_during_a_wake_delivers_the_backlog/1,
     a_disconnect_logs_a_backlog_that_the_peer_does_not_take/1,
-    a_disconnect_while_falling_asleep_delivers_or_logs_the_backlog/1,
+    a_disconnect_while_falling_asleep_delivers_the_backlog/1,
+    a_disconnect_before_a_declined_sleep_delivers_the_backlog/1,
+    a_disconnect_while_both_ends_wake_delivers_the_backlog/1,
+    a_new_channel_does_not_overtake_the_backlog/1,
     a_sleeping_channel_closes_on_request/1,
     a_sleeping_port_answers_like_a_socket/1,
     a_draining_node_gets_its_answers/1
@@ -30,6 +33,8 @@
 ]).
 
 -define(SOON, 60000).
+-define(SLEEP_MS, 2).
+-define(HOUR_MS, 3600000).
 
 suite() ->
     [prove:timetrap(5, 30)].
@@ -51,7 +56,10 @@ groups() ->
         a_disconnect_reaches_the_peer_after_the_last_message,
         a_disconnect_during_a_wake_delivers_the_backlog,
         a_disconnect_logs_a_backlog_that_the_peer_does_not_take,
-        a_disconnect_while_falling_asleep_delivers_or_logs_the_backlog,
+        a_disconnect_while_falling_asleep_delivers_the_backlog,
+        a_disconnect_before_a_declined_sleep_delivers_the_backlog,
+        a_disconnect_while_both_ends_wake_delivers_the_backlog,
+        a_new_channel_does_not_overtake_the_backlog,
         a_sleeping_channel_closes_on_request
     ],
     [
@@ -130,21 +138,34 @@ a_disconnect_logs_a_backlog_that_the_peer_does_not_take(Config) ->
     true = cluster:call(B, erlang, exit, [Holder, kill]),
     ok = sleeping:await_closers(A).
 
-%% The peer learns of the end from the old stream, or from the closer. Only the closer brings the backlog.
-a_disconnect_while_falling_asleep_delivers_or_logs_the_backlog(Config) ->
+a_disconnect_while_falling_asleep_delivers_the_backlog(Config) ->
     [A, B] = sleeping_pair(Config),
-    IsDrop = is_new_drop(B),
-    Inbox = start_inbox(B),
-    Holder = cluster:run(B, fun() -> suspend_output(awake, A) end),
-    true = cluster:await_equal(A, {sleeping, state, [B]}, falling_asleep, ?SOON),
-    true = cluster:run(A, fun() -> disconnect_with_backlog(Inbox) end),
-    true = cluster:call(B, erlang, exit, [Holder, kill]),
-    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?SOON)),
-    ok = sleeping:await_closers(A),
-    case cluster:call(B, erlang, process_info, [Inbox, messages]) of
-        {messages, [last]} -> ok;
-        {messages, []} -> ?assertMatch(#{level := warning}, cluster:await_log(A, IsDrop, ?SOON))
+    [ok = disconnect_while_falling_asleep(From, To) || {From, To} <- [{A, B}, {B, A}]].
+
+a_disconnect_before_a_declined_sleep_delivers_the_backlog(Config) ->
+    [A, B] = sleeping_pair(Config),
+    ok = sleeping:force(B, ?HOUR_MS),
+    try
+        disconnect_while_falling_asleep(A, B)
+    after
+        sleeping:force(B, ?SLEEP_MS)
     end.
+
+%% The sender's closer is held back until it has the RESUME of each end.
+a_disconnect_while_both_ends_wake_delivers_the_backlog(Config) ->
+    [A, B] = ?config(nodes, Config),
+    [ok = disconnect_while_both_wake(Config, From, To) || {From, To} <- [{A, B}, {B, A}]].
+
+%% The sender's closer is held back until the new channel waits for it.
+a_new_channel_does_not_overtake_the_backlog(Config) ->
+    [A, B] = sleeping_pair(Config),
+    Inbox = start_inbox(B),
+    Holder = cluster:run(A, fun() -> hold_closer(B) end),
+    true = cluster:run(A, fun() -> disconnect_with_backlog(Inbox) end),
+    next = cluster:call(A, erlang, send, [Inbox, next]),
+    true = cluster:await(A, fun() -> closer_has_message(await_backlog, B) end, ?SOON),
+    true = cluster:call(A, erlang, exit, [Holder, kill]),
+    ?assertEqual([last, next], await_messages(Inbox, 2)).
 
 a_sleeping_channel_closes_on_request(Config) ->
     [A, B] = Nodes = sleeping_pair(Config),
@@ -231,7 +252,7 @@ only_channels_between_members_that_are_no_neighbours_sleep(Config) ->
 %%%===================================================================
 
 start_pair(Cluster) ->
-    sleeping:start_members(Cluster, [a, b], #{os_env => sleeping:forced(2)}).
+    sleeping:start_members(Cluster, [a, b], #{os_env => sleeping:forced(?SLEEP_MS)}).
 
 sleeping_pair(Config) ->
     [A, B] = Nodes = ?config(nodes, Config),
@@ -274,9 +295,12 @@ suspend_output(Peer) ->
 %% The output process stays suspended in that state until the returned process exits.
 suspend_output(State, Peer) ->
     {ok, #{output := Output}} = barrel_p2p_dist_ctrl:find(Peer),
+    start_holder(fun() -> suspend_in(State, Output, Peer) end).
+
+start_holder(Suspend) ->
     Caller = self(),
     Holder = spawn(fun() ->
-        Caller ! {self(), suspend_in(State, Output, Peer)},
+        Caller ! {self(), Suspend()},
         timer:sleep(infinity)
     end),
     receive
@@ -311,10 +335,66 @@ disconnect_during_wake(A, Inbox) ->
     true = cluster:call(A, erlang, disconnect_node, [B]),
     Holder.
 
+%% The peer reads SLEEP only after the disconnect.
+disconnect_while_falling_asleep(From, To) ->
+    ok = cluster:connect(From, To),
+    lists:foreach(fun cluster:forget_events/1, [From, To]),
+    Inbox = start_inbox(To),
+    Holder = cluster:run(To, fun() -> suspend_output(awake, From) end),
+    true = cluster:await_equal(From, {sleeping, state, [To]}, falling_asleep, ?SOON),
+    true = cluster:run(From, fun() -> disconnect_with_backlog(Inbox) end),
+    true = cluster:call(To, erlang, exit, [Holder, kill]),
+    ?assertEqual(connection_closed, cluster:await_nodedown(To, From, ?SOON)),
+    ?assertEqual([last], await_messages(Inbox, 1)),
+    sleeping:await_closers(From).
+
+disconnect_while_both_wake(Config, From, To) ->
+    _ = sleeping_pair(Config),
+    Inbox = start_inbox(To),
+    Holder = cluster:run(From, fun() -> hold_closer(To) end),
+    ok = cluster:call(To, barrel_p2p_dist_ctrl, wake, [From]),
+    true = cluster:await(From, fun() -> closer_has_message(request, To) end, ?SOON),
+    ok = cluster:run(From, fun() -> send_until_fetched(Inbox) end),
+    true = cluster:await(From, fun() -> closer_has_message(perform, To) end, ?SOON),
+    true = cluster:call(From, erlang, disconnect_node, [To]),
+    true = cluster:call(From, erlang, exit, [Holder, kill]),
+    ?assertEqual(connection_closed, cluster:await_nodedown(To, From, ?SOON)),
+    ?assertEqual([last], await_messages(Inbox, 1)),
+    sleeping:await_closers(From).
+
+%% The closer of a sleeping channel stays suspended until the returned process exits.
+hold_closer(Peer) ->
+    start_holder(fun() -> suspend_closer(Peer) end).
+
+%% An event of membership may wake the channel at any time.
+suspend_closer(Peer) ->
+    asleep = await_asleep(Peer),
+    case barrel_p2p_dist_closer:find(Peer) of
+        {ok, Closer, _Start} -> suspend_closer(Closer, Peer);
+        error -> suspend_closer(Peer)
+    end.
+
+suspend_closer(Closer, Peer) ->
+    true = erlang:suspend_process(Closer),
+    case {sleeping:state(Peer), process_info(Closer, message_queue_len)} of
+        {asleep, {message_queue_len, 0}} ->
+            true;
+        _ ->
+            true = erlang:resume_process(Closer),
+            suspend_closer(Peer)
+    end.
+
+closer_has_message(Tag, Peer) ->
+    {ok, Closer, _Start} = barrel_p2p_dist_closer:find(Peer),
+    has_message(Tag, Closer).
+
 has_wake_request(Peer) ->
     {ok, #{output := Output}} = barrel_p2p_dist_ctrl:find(Peer),
-    {messages, Messages} = process_info(Output, messages),
-    lists:keymember(request, 1, Messages).
+    has_message(request, Output).
+
+has_message(Tag, Pid) ->
+    {messages, Messages} = process_info(Pid, messages),
+    lists:keymember(Tag, 1, Messages).
 
 %% Returns how many messages of 64 KiB the channel takes.
 fill(To, Sent) ->

@@ -25,6 +25,8 @@
     a_wake_between_two_sides_of_a_netsplit_is_refused/1,
     a_rejected_wake_ends_after_the_idle_timeout/1,
     a_cut_between_two_is_noticed_at_the_next_packet/1,
+    a_closed_port_between_two_ends_both_ends/1,
+    a_disconnect_during_a_cut_between_two_ends_both_ends/1,
     an_outage_disconnects_no_healthy_nodes/1
 ]).
 
@@ -61,7 +63,9 @@ groups() ->
             a_wake_passes_a_firewall_that_admits_only_replies,
             a_wake_between_two_sides_of_a_netsplit_is_refused,
             a_rejected_wake_ends_after_the_idle_timeout,
-            a_cut_between_two_is_noticed_at_the_next_packet
+            a_cut_between_two_is_noticed_at_the_next_packet,
+            a_closed_port_between_two_ends_both_ends,
+            a_disconnect_during_a_cut_between_two_ends_both_ends
         ]}
     ].
 
@@ -202,9 +206,35 @@ a_cut_between_two_is_noticed_at_the_next_packet(Config) ->
     ok = cut(Config, [A], [B]),
     ok = sleeping:send(A, B),
     ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)),
-    ok = heal(Config, [A, B]),
+    assert_peer_ends_too(Config, A, B).
+
+a_closed_port_between_two_ends_both_ends(Config) ->
+    {A, B} = await_pair(Config),
+    ok = netns:sysctl(?config(machines, Config), machine(B), "icmp_ratelimit", "0"),
+    ok = filter(Config, B, input, ["ip saddr ", host(A), " meta l4proto udp reject"]),
+    ok = filter(Config, A, input, ["ip saddr ", host(B), " meta l4proto udp drop"]),
+    ok = sleeping:send(A, B),
+    ?assertEqual(connection_closed, sleeping:await_down(A, B, ?SOON)),
+    assert_peer_ends_too(Config, A, B).
+
+a_disconnect_during_a_cut_between_two_ends_both_ends(Config) ->
+    {A, B} = await_pair(Config),
+    ok = cut(Config, [A], [B]),
+    true = cluster:call(A, erlang, disconnect_node, [B]),
+    assert_peer_ends_too(Config, A, B).
+
+%% B sends nothing, and the cut lasts until B has lost A. The announcement ends with the heal.
+assert_peer_ends_too(Config, A, B) ->
     ?assertEqual(connection_closed, sleeping:await_down(B, A, ?SOON)),
-    lists:foreach(fun sleeping:await_closers/1, [A, B]).
+    ok = sleeping:await_closers(B),
+    [_ | _] = cluster:run(B, fun announced_ends/0),
+    ok = heal(Config, [A, B]),
+    ok = sleeping:await_closers(A),
+    true = cluster:await_equal(B, fun announced_ends/0, [], ?SOON),
+    ok.
+
+announced_ends() ->
+    barrel_p2p_entries_table:list(barrel_p2p_entries:space(tags, <<"channels">>)).
 
 %%%===================================================================
 %%% Paths

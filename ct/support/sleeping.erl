@@ -171,7 +171,7 @@ await_down(A, B, Ms) ->
 %% @doc Waits until no closer outlives its channel.
 -spec await_closers(node()) -> ok.
 await_closers(Node) ->
-    Orphan = [{initial_call, {barrel_p2p_dist_closer, init, 2}}, {monitors, []}],
+    Orphan = [{initial_call, {barrel_p2p_dist_closer, init, 3}}, {monitors, []}],
     IsOrphan = fun(Pid) -> process_info(Pid, [initial_call, monitors]) =:= Orphan end,
     true = cluster:await_equal(Node, fun() -> lists:filter(IsOrphan, processes()) end, [], ?SOON),
     ok.

@@ -48,6 +48,7 @@
     barrel_p2p_discovery,
     barrel_p2p_dist,
     barrel_p2p_dist_closer,
+    barrel_p2p_dist_closer_machine,
     barrel_p2p_dist_ctrl,
     barrel_p2p_dist_dial,
     barrel_p2p_dist_global,

@@ -152,6 +152,7 @@
     dist_reopen/3,
     dist_backlog/3,
     dist_move/2,
+    dist_keep/2,
     node_port_closed/2,
     node_is_answering/2,
     node_poll_vm/2,
@@ -1084,6 +1085,11 @@ dist_backlog(_Node, _Stream, _Rule) -> not_loaded().
 %% @doc Moves the packets of a backlog to a stream. Does nothing if `From' is not a backlog.
 -spec dist_move(From :: stream(), To :: stream()) -> ok.
 dist_move(_From, _To) -> not_loaded().
+
+%% @doc While a stream is kept, the exit of its owner or its port does not close it. A process that
+%% outlives them must then call {@link dist_close/1}.
+-spec dist_keep(stream(), IsKept :: boolean()) -> ok.
+dist_keep(_Stream, _IsKept) -> not_loaded().
 
 %% @doc Whether the dials to this address prove that no process listens there. Poll it several
 %% times a second: once a dial was refused, each call also probes the port.

@@ -382,6 +382,8 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
             {error, Reason} -> ?shutdown2(Node, Reason)
         end,
     dist_util:reset_timer(Timer),
+    ok = barrel_p2p_dist_closer:await_backlog(Node),
+    dist_util:reset_timer(Timer),
     HSData = handshake_data(Kernel, MyNode, Stream, Peer, Timer),
     dist_util:handshake_we_started(HSData#hs_data{
         other_node = Node,

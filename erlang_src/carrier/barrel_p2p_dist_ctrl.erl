@@ -9,6 +9,7 @@
 %% API
 -export([outputs/0, channels/0, states/0, all_awake/0, queues/0, received/0, find/1]).
 -export([wake/1, wake_within/3, wake_all/0, await_awake/1, await_wakes/1, net_kernel_terminated/0]).
+-export([end_sleep/2]).
 %% For the owner of a channel
 -export([tick/1, getstat/1]).
 %% For its other processes
@@ -121,6 +122,17 @@ wake_within(Node, Ms, Cause) ->
     case find(Node) of
         {ok, #{output := Output}} ->
             Output ! {needed, Ms, Cause},
+            ok;
+        error ->
+            ok
+    end.
+
+%% @doc Ends the channel to a node, if it is still in the sleep that has this ticket.
+-spec end_sleep(node(), barrel_p2p_dist_sleep:ticket()) -> ok.
+end_sleep(Node, Ticket) ->
+    case find(Node) of
+        {ok, #{output := Output}} ->
+            Output ! {gone, Ticket},
             ok;
         error ->
             ok

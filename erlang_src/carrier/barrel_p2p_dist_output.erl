@@ -195,6 +195,8 @@ handle_message({request, Word, Ticket, Stream, Lost}, State) ->
         true -> step({abort, Ticket, Stream}, State);
         false -> step({resume, Ticket, Stream}, State)
     end;
+handle_message({gone, _Ticket} = Gone, State) ->
+    step(Gone, State);
 handle_message({dialled, Pid, Result}, #state{sleep = #sleep{attempt = {dialling, Pid}}} = State) ->
     case Result of
         {ok, Stream} -> step({dialled, Stream}, State);
@@ -270,9 +272,9 @@ stats(#state{row = #{stats := {Module, Source}}}) ->
 %%% Events of the machine
 %%%===================================================================
 
-try_sleep(State) ->
+try_sleep(#state{row = #{node := Node, stream := Stream}} = State) ->
     case check_rule(State) of
-        {ok, Sleeper} -> begin_sleep(Sleeper, barrel_p2p_dist_closer:start(Sleeper), State);
+        {ok, Sleeper} -> begin_sleep(Sleeper, barrel_p2p_dist_closer:start(Sleeper, side(Node), Stream), State);
         {wait, _Ms} = Wait -> Wait
     end.
 
@@ -333,46 +335,49 @@ step(Event, #state{machine = Machine} = State) ->
 %%% Effects of the machine
 %%%===================================================================
 
-perform({divert, Ticket}, #state{sleep = #sleep{sleeper = #{backlog := Backlog}}} = State) ->
-    write_to(Backlog, perform({change_ticket, Ticket}, State));
-perform({change_ticket, Ticket}, #state{sleep = #sleep{closer = Closer}} = State) ->
-    ok = barrel_p2p_dist_closer:set_ticket(Closer, Ticket),
-    State;
+%% After a kill, the closer puts the backlog on the kept stream.
+perform(divert, #state{row = #{stream := Stream}, sleep = #sleep{sleeper = #{backlog := Backlog}}} = State) ->
+    ok = barrel_p2p_nif:dist_keep(Stream, true),
+    write_to(Backlog, State);
 perform(undivert, #state{row = #{stream := Stream}, sleep = Sleep} = State) ->
     Awake = write_to(Stream, State#state{sleep = undefined}),
-    ok = kill(Sleep#sleep.closer),
+    ok = barrel_p2p_nif:dist_keep(Stream, false),
+    ok = barrel_p2p_dist_closer:stop(Sleep#sleep.closer),
     true = erlang:demonitor(Sleep#sleep.watch, [flush]),
     schedule_check(barrel_p2p_dist_sleep_rule:retry_ms(silent_ms(Awake)), Awake);
-perform({send, Word, Ticket}, #state{row = #{stream := Stream}} = State) ->
-    ok = barrel_p2p_dist_word:send(Stream, Word, Ticket),
+perform({send, declined, Ticket}, #state{row = #{stream := Stream}} = State) ->
+    ok = barrel_p2p_dist_word:send(Stream, declined, Ticket),
     State;
-perform(release, #state{row = #{stream := Stream} = Row, sleep = #sleep{sleeper = Sleeper}} = State) ->
-    #{backlog := Backlog} = Sleeper,
-    Released = read_from(Backlog, State),
-    ok = barrel_p2p_nif:dist_close(Stream),
+perform({send, _Word, _Ticket} = Send, State) ->
+    delegate(Send, State);
+perform(release, #state{row = Row, sleep = #sleep{sleeper = #{backlog := Backlog}}} = State) ->
+    Released = delegate(release, read_from(Backlog, State)),
     Released#state{row = barrel_p2p_dist_ctrl:count_sleep(Backlog, Row)};
 perform(dial, State) ->
     start_dial(0, State);
 perform(redial, State) ->
     start_dial(?REDIAL_MS, State);
-perform({offer, Stream, _Ticket}, #state{sleep = Sleep} = State) ->
+perform({offer, Stream, Ticket}, #state{sleep = Sleep} = State) ->
     #sleep{attempt = {dialling, Dialler}, closer = Closer, losses = Losses} = Sleep,
     Loss = barrel_p2p_dist_global:loss_to_name(Losses, barrel_p2p_time:now_ms()),
-    ok = barrel_p2p_dist_closer:offer(Closer, Stream, Loss),
-    ok = kill(Dialler),
+    ok = barrel_p2p_dist_closer:offer(Closer, Stream, Ticket, Loss),
+    ok = barrel_p2p_dist_wake:stop_dial(Dialler),
     set_attempt({offered, Stream}, State);
 perform(withdraw, #state{sleep = #sleep{attempt = {dialling, Dialler}}} = State) ->
-    ok = kill(Dialler),
+    ok = barrel_p2p_dist_wake:stop_dial(Dialler),
     set_attempt(none, State);
-perform(withdraw, #state{sleep = #sleep{attempt = {offered, _}, closer = Closer}} = State) ->
-    ok = barrel_p2p_dist_closer:withdraw(Closer),
+%% The closer closes the stream at its answer, or when it accepts another.
+perform(withdraw, #state{sleep = #sleep{attempt = {offered, _}}} = State) ->
     set_attempt(none, State);
-perform({reply, Stream, Word, Ticket}, State) ->
-    ok = barrel_p2p_dist_word:send(Stream, Word, Ticket),
-    State;
-perform({close, Stream}, State) ->
-    ok = barrel_p2p_nif:dist_close(Stream),
-    State;
+perform({reply, Stream, resumed, Ticket}, #state{sleep = #sleep{closer = Closer}} = State) ->
+    case barrel_p2p_dist_closer:accept(Closer, Stream, Ticket) of
+        ok -> State;
+        error -> exit(connection_closed)
+    end;
+perform({reply, _Stream, gone, _Ticket} = Reply, State) ->
+    delegate(Reply, State);
+perform({close, _Stream} = Close, State) ->
+    delegate(Close, State);
 perform({attach, Stream}, #state{row = Row} = State) ->
     Attached = State#state{row = Row#{stream := Stream}, attached_at = barrel_p2p_time:now_ms()},
     %% The exit of an owner closes the stream, so the backlog must be on it first. A signal to the
@@ -381,13 +386,21 @@ perform({attach, Stream}, #state{row = Row} = State) ->
     _ = barrel_p2p_nif:dist_owner(Stream, both, self()),
     read_from(Stream, Writing);
 perform({exit, Cause}, #state{row = #{node := Node}, sleep = Sleep}) ->
-    ok = drop_backlog(Sleep),
+    ok = report_exit(Cause, Sleep),
     ok = barrel_p2p_dist_global:handle_end(Node, Cause),
     ok = barrel_p2p_dist_wake:report_failure(Node, Cause),
     exit(connection_closed).
 
-drop_backlog(undefined) -> ok;
-drop_backlog(#sleep{closer = Closer}) -> barrel_p2p_dist_closer:drop_backlog(Closer).
+%% The closer that has passed a request to an awake channel has closed its stream.
+delegate(_Effect, #state{sleep = undefined} = State) ->
+    State;
+delegate(Effect, #state{sleep = #sleep{closer = Closer}} = State) ->
+    ok = barrel_p2p_dist_closer:perform(Closer, Effect),
+    State.
+
+report_exit(_Cause, undefined) -> ok;
+report_exit(gone, #sleep{closer = Closer}) -> barrel_p2p_dist_closer:report_exit(Closer, peer_gone);
+report_exit(_Cause, #sleep{closer = Closer}) -> barrel_p2p_dist_closer:report_exit(Closer, failed).
 
 write_to(Stream, #state{module = Module, controller = Controller, idle = Idle} = State) ->
     State#state{
@@ -403,8 +416,3 @@ start_dial(DelayMs, #state{sleep = #sleep{sleeper = Sleeper}} = State) ->
 
 set_attempt(Attempt, #state{sleep = Sleep} = State) ->
     State#state{sleep = Sleep#sleep{attempt = Attempt}}.
-
-kill(Pid) ->
-    true = unlink(Pid),
-    true = exit(Pid, kill),
-    ok.

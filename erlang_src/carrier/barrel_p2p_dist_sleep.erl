@@ -24,7 +24,7 @@
 %%% No packet is skipped, because an end reads a new stream only if it has read the peer's SLEEP or
 %%% AGREED on the old one, and only one stream for each ticket. A stream that fails before that word
 %%% ends the channel. So do a failed wake, and GONE, the answer of an end that lacks the ticket.
-%%% An end that has exited also sends GONE in place of RESUME.
+%%% An end that has exited goes on as its closer ({@link barrel_p2p_dist_closer_machine}).
 %%%
 %%% The end that has agreed leaves the stream open until ASLEEP, because a closed stream gets only
 %%% seconds to deliver the rest. If two SLEEPs or two RESUMEs cross, that of the smaller name counts.
@@ -34,7 +34,7 @@
 %% API
 -export([new/1, handle_event/2, state/1]).
 
--export_type([machine/0, state/0, ticket/0, event/0, effect/0]).
+-export_type([machine/0, state/0, side/0, ticket/0, event/0, effect/0]).
 
 -type state() :: awake | falling_asleep | asleep | waking.
 -type ticket() :: non_neg_integer().
@@ -67,12 +67,13 @@
     %% The outcome of the effect `offer'.
     | {answer, resumed | gone | closed | failed}
     %% The peer has opened a stream. With `abort' the channel must not continue.
-    | {resume | abort, ticket(), stream()}.
+    | {resume | abort, ticket(), stream()}
+    %% The peer has announced through other members that its end has exited.
+    | {gone, ticket()}.
 
 -type effect() ::
     %% Write further packets to a backlog.
-    {divert, ticket()}
-    | {change_ticket, ticket()}
+    divert
     %% Write the backlog and further packets to the channel's stream.
     | undivert
     | {send, barrel_p2p_dist_word:word(), ticket()}
@@ -106,9 +107,9 @@ handle_event(Event, {Side, Phase}) ->
 
 %% Awake
 step(awake, {silent, Ticket}, _Side) ->
-    {[{divert, Ticket}, {send, sleep, Ticket}], {falling_asleep, Ticket, asked, rest}};
+    {[divert, {send, sleep, Ticket}], {falling_asleep, Ticket, asked, rest}};
 step(awake, {sleep, Ticket, willing}, _Side) ->
-    agree(divert, Ticket, rest);
+    agree([divert], Ticket, rest);
 step(awake, {sleep, Ticket, unwilling}, _Side) ->
     {[{send, declined, Ticket}], awake};
 step(awake, {stream_ended, How}, _Side) ->
@@ -124,13 +125,16 @@ step({falling_asleep, Ticket, asked, Then}, {agreed, Ticket}, _Side) ->
 step({falling_asleep, Ticket, asked, _Then}, {declined, Ticket}, _Side) ->
     {[undivert], awake};
 step({falling_asleep, _Own, asked, Then}, {sleep, Ticket, _}, greater) ->
-    agree(change_ticket, Ticket, Then);
+    agree([], Ticket, Then);
 step({falling_asleep, _Own, asked, _Then} = Phase, {sleep, _Ticket, _}, smaller) ->
     {[], Phase};
 step({falling_asleep, Ticket, asked, _Then} = Phase, {Request, Ticket, Stream}, _Side) when
     Request =:= resume; Request =:= abort
 ->
     {[{close, Stream}], Phase};
+%% The announcement has overtaken AGREED, and the packets before that.
+step({falling_asleep, Ticket, asked, _Then}, {gone, Ticket}, _Side) ->
+    {[], {falling_asleep, Ticket, asked, wake}};
 step({falling_asleep, _Ticket, asked, _Then} = Phase, {stream_ended, How}, _Side) ->
     {[{exit, How}], Phase};
 step({falling_asleep, Ticket, agreed, Then}, {asleep, Ticket}, _Side) ->
@@ -167,6 +171,10 @@ step(Phase, {abort, Ticket, Stream}, _Side) when element(2, Phase) =:= Ticket ->
     {[{reply, Stream, gone, Ticket}, {close, Stream}, {exit, gone}], Phase};
 step(Phase, {Request, Ticket, Stream}, _Side) when Request =:= resume; Request =:= abort ->
     {[{reply, Stream, gone, Ticket}, {close, Stream}], Phase};
+step(Phase, {gone, Ticket}, _Side) when element(2, Phase) =:= Ticket ->
+    {[{exit, gone}], Phase};
+step(Phase, {gone, _Other}, _Side) ->
+    {[], Phase};
 step(Phase, {withdrawn, _Code} = Cause, _Side) ->
     {[{exit, Cause}], Phase};
 step(Phase, needed, _Side) ->
@@ -177,8 +185,8 @@ step(Phase, {asleep, _Ticket}, _Side) ->
 step(Phase, Event, _Side) ->
     {[{exit, {unexpected, Event}}], Phase}.
 
-agree(Effect, Ticket, Then) ->
-    {[{Effect, Ticket}, {send, agreed, Ticket}], {falling_asleep, Ticket, agreed, Then}}.
+agree(Effects, Ticket, Then) ->
+    {Effects ++ [{send, agreed, Ticket}], {falling_asleep, Ticket, agreed, Then}}.
 
 fall_asleep(Effects, Ticket, rest) -> {Effects, {asleep, Ticket}};
 fall_asleep(Effects, Ticket, wake) -> {Effects ++ [dial], {waking, Ticket, dialling}}.

@@ -63,6 +63,7 @@ init([]) ->
     ok = barrel_p2p_endpoint_table:create(),
     ok = barrel_p2p_safeguard:create_table(),
     ok = barrel_p2p_dist_log:create_table(),
+    ok = barrel_p2p_dist_closer:create_table(),
     Flags = #{strategy => rest_for_one, intensity => 20, period => 10},
     Workers = [
         barrel_p2p_secret,

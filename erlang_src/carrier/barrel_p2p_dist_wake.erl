@@ -8,7 +8,7 @@
 -module(barrel_p2p_dist_wake).
 
 %% API
--export([prepare/3, backlog_bytes/1, dial/1, start_dial/2, report_failure/2]).
+-export([prepare/3, backlog_bytes/1, start_dial/2, stop_dial/1, report_failure/2]).
 %% Process entry points
 -export([accept/2, run_dial/3]).
 
@@ -67,12 +67,19 @@ backlog_bytes(#{backlog := Backlog}) ->
 %%% Dialling
 %%%===================================================================
 
-%% @doc Runs {@link dial/1} in a linked process, which sends `{dialled, Pid, Result}'. The stream
-%% belongs to that process, so the caller takes it over before it kills the process.
+%% @doc Opens a stream to the same start of the same peer in a linked process, which sends
+%% `{dialled, Pid, {ok, Stream} | {error, failure()}}'. The stream belongs to that process, so the
+%% caller takes it over before {@link stop_dial/1}.
 -spec start_dial(sleeper(), DelayMs :: non_neg_integer()) -> pid().
 start_dial(Sleeper, DelayMs) ->
     Args = [self(), Sleeper, DelayMs],
     barrel_p2p_spawn:with_options(?MODULE, run_dial, Args, [link, {priority, high}]).
+
+-spec stop_dial(pid()) -> ok.
+stop_dial(Dialler) ->
+    true = unlink(Dialler),
+    true = exit(Dialler, kill),
+    ok.
 
 %% @private
 -spec run_dial(pid(), sleeper(), non_neg_integer()) -> ok.
@@ -81,7 +88,6 @@ run_dial(Caller, Sleeper, DelayMs) ->
     Caller ! {dialled, self(), dial(Sleeper)},
     timer:sleep(infinity).
 
-%% @doc Opens a stream to the same start of the same peer.
 -spec dial(sleeper()) -> {ok, barrel_p2p_nif:stream()} | {error, failure()}.
 dial(Sleeper) ->
     %% An outage may last for the idle timeout. One attempt of the transport must fit behind it.
@@ -218,7 +224,7 @@ describe(Cause) ->
 %%% Accepting
 %%%===================================================================
 
-%% @doc Reads the first words of an incoming stream, and passes the stream to its channel.
+%% @doc Reads the first words of an incoming stream, and passes the stream to the closer of its channel.
 -spec accept(barrel_p2p_nif:stream(), barrel_p2p_nif:peer()) -> ok.
 accept(Stream, Peer) ->
     _ = barrel_p2p_nif:dist_owner(Stream, both, self()),
@@ -229,24 +235,24 @@ read_request(Stream, Peer, Lost) ->
         {ok, lost, Number} when Lost =:= none ->
             read_request(Stream, Peer, Number);
         {ok, Word, Ticket} when Word =:= resume; Word =:= gone ->
-            hand_over({request, Word, Ticket, Stream, Lost}, find_output(Peer));
+            hand_over({request, Word, Ticket, Stream, Lost}, find_closer(Peer));
         _ ->
             barrel_p2p_nif:dist_close(Stream)
     end.
 
-hand_over({request, _Word, _Ticket, Stream, _Lost} = Request, {ok, Output}) ->
-    _ = barrel_p2p_nif:dist_owner(Stream, both, Output),
-    Output ! Request,
+hand_over({request, _Word, _Ticket, Stream, _Lost} = Request, {ok, Closer}) ->
+    _ = barrel_p2p_nif:dist_owner(Stream, both, Closer),
+    Closer ! Request,
     ok;
 hand_over({request, _Word, Ticket, Stream, _Lost}, error) ->
     ok = barrel_p2p_dist_word:send(Stream, gone, Ticket),
     barrel_p2p_nif:dist_close(Stream).
 
-find_output(#{name := Name} = Peer) ->
-    try barrel_p2p_dist_ctrl:find(binary_to_existing_atom(Name)) of
-        {ok, #{output := Output, peer := Known}} ->
+find_closer(#{name := Name} = Peer) ->
+    try barrel_p2p_dist_closer:find(binary_to_existing_atom(Name)) of
+        {ok, Closer, Known} ->
             case is_same_start(Peer, Known) of
-                true -> {ok, Output};
+                true -> {ok, Closer};
                 false -> error
             end;
         error ->

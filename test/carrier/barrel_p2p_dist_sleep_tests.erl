@@ -1,56 +1,49 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs the machines of both ends against each other, in seeded random orders.
+%%% @doc Runs the machines of both ends and their closers against each other, in {@link sleep_model}.
 %%%
-%%% A stream is two queues. A broken one loses the tail of each. An end that has exited while it was
-%%% not awake goes on as its closer. Every delivery checks that no packet was skipped or repeated.
+%%% A failure names the actions that lead to it. `BARREL_P2P_SEED' repeats the random orders.
 -module(barrel_p2p_dist_sleep_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
--define(SEEDS, 1500).
--define(STEPS, 300).
+-define(ORDERS, 10000).
+%% The most actions of a random order before it settles.
+-define(STEPS, 200).
+-define(SETTLE_STEPS, 3000).
 
--record(side, {
-    machine,
-    status = up :: up | closing | down,
-    stream = 0,
-    backlog = none :: none | list(),
-    ticket,
-    attempt = none :: none | dialling | {offered, integer()},
-    %% streams of the peer whose RESUME is not read yet
-    incoming = [],
-    sent = 0,
-    received = 0
-}).
+%% Each situation is the state of the end that disconnects with a backlog, and that of its peer.
+-define(SITUATIONS, [
+    {falling_asleep, awake},
+    {falling_asleep, falling_asleep},
+    {falling_asleep, asleep},
+    {asleep, falling_asleep},
+    {asleep, asleep},
+    {asleep, waking},
+    {waking, asleep},
+    {waking, waking},
+    {waking, awake},
+    {awake, waking}
+]).
 
-without_faults_all_packets_arrive_and_the_channel_stays_test_() ->
-    {timeout, 300, fun() ->
-        Seen = run_seeds([], fun(#{smaller := A, greater := B}) ->
-            ?assertEqual({up, up}, {A#side.status, B#side.status}),
-            ?assertEqual({A#side.sent, B#side.sent}, {B#side.received, A#side.received}),
-            ?assert(lists:member({state(A), state(B)}, [{awake, awake}, {asleep, asleep}]))
-        end),
-        Crossings = [{falling_asleep, sleep}, {falling_asleep, resume}, {waking, resume}],
-        ?assertEqual([], [{falling_asleep, declined} | Crossings] -- Seen)
+%% The limits hold for each end. Wakes without a packet and disconnects have none.
+no_order_of_sends_sleeps_wakes_and_disconnects_loses_a_packet_test_() ->
+    {timeout, 600, fun() ->
+        Limits = #{sends => 1, sleeps => 1, dials => 2},
+        Visited = ets:new(visited, []),
+        Situations = explore(sleep_model:new(), [], Limits, Visited, #{}),
+        io:format(user, "~b states within ~p~n", [ets:info(Visited, size), Limits]),
+        true = ets:delete(Visited),
+        ?assertEqual([], ?SITUATIONS -- maps:keys(Situations))
     end}.
 
+random_orders_lose_and_reorder_no_packet_test_() ->
+    {timeout, 600, fun() -> run_orders(?ORDERS, fun(_World) -> [] end) end}.
+
+%% Also after a cut that lasts, whatever its dials fail with.
 after_a_fault_both_ends_are_down_or_nothing_is_lost_test_() ->
-    Check = fun
-        (#{smaller := #side{status = up} = A, greater := #side{status = up} = B}) ->
-            ?assertEqual({A#side.sent, B#side.sent}, {B#side.received, A#side.received});
-        (#{smaller := A, greater := B}) ->
-            ?assertEqual({down, down}, {A#side.status, B#side.status})
-    end,
-    [
-        {timeout, 300, ?_assertEqual([], Expected -- run_seeds(Faults, Check))}
-     || {Faults, Expected} <- [
-            {[break], [{awake, stream_ended}, {falling_asleep, stream_ended}]},
-            {[disconnect], [{falling_asleep, abort}, {asleep, abort}, {waking, abort}]},
-            {[break, disconnect, fail_dial], [{waking, dial_failed}]}
-        ]
-    ].
+    {timeout, 600, fun() -> run_orders(?ORDERS div 2, fun sleep_model:faults/1) end}.
 
 a_word_out_of_turn_ends_the_channel_test() ->
     Awake = barrel_p2p_dist_sleep:new(smaller),
@@ -68,198 +61,116 @@ the_ticket_of_another_sleep_wakes_nothing_test() ->
         barrel_p2p_dist_sleep:handle_event({resume, 2, stream}, Asleep)
     ).
 
-%%%===================================================================
-%%% Runs
-%%%===================================================================
-
-%% Returns the pairs of state and event that have occurred.
-run_seeds(Faults, Check) ->
-    lists:usort(lists:flatmap(fun(Seed) -> run(Seed, Faults, Check) end, lists:seq(1, ?SEEDS))).
-
-run(Seed, Faults, Check) ->
-    rand:seed(exsss, Seed),
-    Start = #{
-        smaller => #side{machine = barrel_p2p_dist_sleep:new(smaller)},
-        greater => #side{machine = barrel_p2p_dist_sleep:new(greater)},
-        queues => #{},
-        streams => 0,
-        seen => #{}
-    },
-    try
-        Busy = lists:foldl(fun(_, World) -> act_at_random(Faults, World) end, Start, lists:seq(1, ?STEPS)),
-        #{seen := Seen} = Settled = settle(Busy, 10 * ?STEPS),
-        Check(Settled),
-        maps:keys(Seen)
-    catch
-        Class:Reason:Stack -> erlang:raise(Class, {{seed, Seed}, Faults, Reason}, Stack)
-    end.
-
-act_at_random(Faults, World) ->
-    Who = pick([smaller, greater]),
-    case {rand:uniform(60), due(World)} of
-        {1, _} when Faults =/= [] -> act(pick(Faults), Who, World);
-        {N, Due} when N < 25; Due =:= [] -> act(pick([send, silent, silent, needed]), Who, World);
-        {_, Due} -> act_on_one(Due, World)
-    end.
-
-settle(World, StepsLeft) when StepsLeft > 0 ->
-    case due(World) of
-        [] -> World;
-        Due -> settle(act_on_one(Due, World), StepsLeft - 1)
-    end.
-
-act_on_one(Due, World) ->
-    {Action, Who} = pick(Due),
-    act(Action, Who, World).
-
-due(World) ->
-    [{Action, Who} || Who <- [smaller, greater], Action <- due(Who, World)].
-
-due(Who, World) ->
-    #side{stream = Stream, attempt = Attempt, incoming = Incoming} = maps:get(Who, World),
-    Reads = fun(Ids) -> [{read, Id} || Id <- Ids, queue(Id, Who, World) =/= []] end,
-    case Attempt of
-        none -> Reads([Stream | Incoming]);
-        dialling -> [connect | Reads(Incoming)];
-        {offered, Offered} -> Reads([Offered | Incoming])
-    end.
+the_announced_end_of_another_sleep_ends_nothing_test() ->
+    {_, Asked} = barrel_p2p_dist_sleep:handle_event({silent, 1}, barrel_p2p_dist_sleep:new(smaller)),
+    {_, Asleep} = barrel_p2p_dist_sleep:handle_event({agreed, 1}, Asked),
+    ?assertEqual({[], Asleep}, barrel_p2p_dist_sleep:handle_event({gone, 2}, Asleep)),
+    ?assertMatch({[{exit, gone}], _}, barrel_p2p_dist_sleep:handle_event({gone, 1}, Asleep)).
 
 %%%===================================================================
-%%% The driver
+%%% All orders
 %%%===================================================================
 
-act(Action, Who, World) ->
-    act(Action, Who, maps:get(Who, World), World).
+%% Visits each world once, until no end is left that could miss a packet. Returns the situations in
+%% which an end has disconnected with a backlog.
+explore(World, Path, Limits, Visited, Situations) ->
+    case not sleep_model:have_both_ended(World) andalso ets:insert_new(Visited, {digest(World)}) of
+        true ->
+            Due = sleep_model:due(World),
+            ok = check_if_settled(Due, World, Path),
+            Follow = fun(Action, Acc) ->
+                Next = act(Action, World, Path),
+                explore(Next, [Action | Path], Limits, Visited, note_situation(Action, World, Acc))
+            end,
+            Actions = [Action || Action <- reduce(sleep_model:inputs(World) ++ Due), is_within(Limits, Action, World)],
+            lists:foldl(Follow, Situations, Actions);
+        false ->
+            Situations
+    end.
 
-act(send, Who, #side{status = up, backlog = none, sent = Sent} = Side, World) ->
-    write(Side#side.stream, Who, [Sent + 1], World#{Who := Side#side{sent = Sent + 1}});
-act(send, Who, #side{status = up, backlog = Backlog, sent = Sent} = Side, World) ->
-    step(needed, Who, World#{Who := Side#side{sent = Sent + 1, backlog = Backlog ++ [Sent + 1]}});
-act(silent, Who, #side{status = up, backlog = none}, World) ->
-    step({silent, erlang:unique_integer([positive])}, Who, World);
-act(needed, Who, #side{status = up}, World) ->
-    step(needed, Who, World);
-act(connect, Who, _Side, #{streams := Streams} = World) ->
-    #side{incoming = Incoming} = Peer = maps:get(peer(Who), World),
-    Id = Streams + 1,
-    step({dialled, Id}, Who, World#{streams := Id, peer(Who) := Peer#side{incoming = [Id | Incoming]}});
-act({read, Id}, Who, _Side, World) ->
-    case queue(Id, Who, World) of
-        [{ended, _} = End | _] -> read(End, Id, Who, World);
-        [Item | Rest] -> read(Item, Id, Who, set_queue(Id, Who, Rest, World))
+digest(World) ->
+    erlang:md5(term_to_binary(World, [deterministic])).
+
+%% An end only appends to the queues of its peer, so an action of the peer between two of its effects
+%% has the same outcome after them.
+reduce(Actions) ->
+    case lists:keyfind(perform, 2, Actions) of
+        {Busy, perform} -> [Action || {Who, _} = Action <- Actions, Who =:= Busy];
+        false -> Actions
+    end.
+
+is_within(#{sends := Max}, {Who, send}, World) -> sleep_model:count(sends, Who, World) < Max;
+is_within(#{sleeps := Max}, {Who, silent}, World) -> sleep_model:count(sleeps, Who, World) < Max;
+is_within(#{dials := Max}, {Who, {connect, _}}, World) -> sleep_model:count(dials, Who, World) < Max;
+is_within(_Limits, _Action, _World) -> true.
+
+note_situation({Who, disconnect}, World, Situations) ->
+    case sleep_model:situation(Who, World) of
+        {Own, OfPeer, true} -> Situations#{{Own, OfPeer} => []};
+        {_Own, _OfPeer, false} -> Situations
     end;
-act(break, _Who, _Side, #{streams := Streams} = World) ->
-    Id = max(0, Streams - pick([0, 0, 1])),
-    lists:foldl(fun(Reader, Acc) -> lose_tail(Id, Reader, Acc) end, World, [smaller, greater]);
-act(fail_dial, Who, #side{status = up, attempt = dialling}, World) ->
-    step({dial_failed, timeout}, Who, World);
-act(disconnect, Who, #side{status = up}, World) ->
-    perform_all([{exit, disconnect}], Who, World);
-act(_Impossible, _Who, _Side, World) ->
-    World.
-
-read(Item, Id, Who, World) ->
-    case {maps:get(Who, World), Item} of
-        {#side{stream = Id, received = Received} = Side, N} when is_integer(N) ->
-            ?assertEqual(Received + 1, N),
-            World#{Who := Side#side{received = N}};
-        {#side{stream = Id}, {ended, _}} ->
-            step({stream_ended, pick([finished, failed])}, Who, World);
-        {#side{stream = Id}, {sleep, Ticket}} ->
-            step({sleep, Ticket, pick([willing, willing, unwilling])}, Who, World);
-        {#side{stream = Id}, Word} ->
-            step(Word, Who, World);
-        {#side{attempt = {offered, Id}}, {ended, How}} ->
-            step({answer, How}, Who, World);
-        {#side{attempt = {offered, Id}}, {Word, _Ticket}} ->
-            step({answer, Word}, Who, World);
-        {#side{incoming = Incoming} = Side, {Request, Ticket}} when Request =/= ended ->
-            step({Request, Ticket, Id}, Who, World#{Who := Side#side{incoming = Incoming -- [Id]}});
-        {#side{incoming = Incoming} = Side, {ended, _}} ->
-            World#{Who := Side#side{incoming = Incoming -- [Id]}}
-    end.
-
-step(Event, Who, #{seen := Seen} = World) ->
-    case maps:get(Who, World) of
-        #side{status = up, machine = Machine} = Side ->
-            {Effects, Next} = barrel_p2p_dist_sleep:handle_event(Event, Machine),
-            Noted = Seen#{{state(Side), tag(Event)} => []},
-            perform_all(Effects, Who, World#{Who := Side#side{machine = Next}, seen := Noted});
-        Side ->
-            perform_all(after_exit(Event, Side), Who, World)
-    end.
-
-after_exit({_Request, Ticket, Id}, _Side) -> [{reply, Id, gone, Ticket}, {close, Id}];
-after_exit({dialled, Id}, #side{ticket = Ticket}) -> [{offer, Id, Ticket}];
-after_exit({answer, resumed}, #side{attempt = {offered, Id}}) -> [{attach, Id}, undivert, {exit, done}];
-after_exit({answer, gone}, _Side) -> [{exit, done}];
-after_exit({answer, _}, _Side) -> [withdraw, redial].
-
-perform_all(Effects, Who, World) ->
-    lists:foldl(fun(Effect, Acc) -> perform(Effect, Who, maps:get(Who, Acc), Acc) end, World, Effects).
-
-perform({divert, Ticket}, Who, #side{backlog = none} = Side, World) ->
-    World#{Who := Side#side{ticket = Ticket, backlog = []}};
-perform({change_ticket, Ticket}, Who, Side, World) ->
-    World#{Who := Side#side{ticket = Ticket}};
-perform(undivert, Who, #side{stream = Id, backlog = Backlog} = Side, World) ->
-    write(Id, Who, Backlog, World#{Who := Side#side{backlog = none}});
-perform({send, Word, Ticket}, Who, #side{stream = Id}, World) ->
-    write(Id, Who, [{Word, Ticket}], World);
-perform(release, Who, #side{stream = Id} = Side, World) ->
-    close(Id, Who, World#{Who := Side#side{stream = none}});
-perform(Dial, Who, #side{attempt = none} = Side, World) when Dial =:= dial; Dial =:= redial ->
-    World#{Who := Side#side{attempt = dialling}};
-perform({offer, Id, Ticket}, Who, #side{status = closing, backlog = []} = Side, World) ->
-    write(Id, Who, [{abort, Ticket}], World#{Who := Side#side{attempt = {offered, Id}}});
-perform({offer, Id, Ticket}, Who, #side{attempt = dialling} = Side, World) ->
-    write(Id, Who, [{resume, Ticket}], World#{Who := Side#side{attempt = {offered, Id}}});
-perform(withdraw, Who, #side{attempt = {offered, Id}} = Side, World) ->
-    close(Id, Who, World#{Who := Side#side{attempt = none}});
-perform(withdraw, Who, Side, World) ->
-    World#{Who := Side#side{attempt = none}};
-perform({reply, Id, Word, Ticket}, Who, _Side, World) ->
-    write(Id, Who, [{Word, Ticket}], World);
-perform({close, Id}, Who, _Side, World) ->
-    close(Id, Who, World);
-perform({attach, Id}, Who, #side{stream = none} = Side, World) ->
-    World#{Who := Side#side{stream = Id, attempt = none}};
-perform({exit, Cause}, Who, #side{status = up, backlog = Backlog} = Side, World) when
-    is_atom(Cause), Backlog =/= none
-->
-    perform_all([release, withdraw, dial], Who, World#{Who := Side#side{status = closing}});
-perform({exit, Cause}, Who, Side, World) when is_atom(Cause) ->
-    perform_all([release, withdraw], Who, World#{Who := Side#side{status = down}}).
+note_situation(_Action, _World, Situations) ->
+    Situations.
 
 %%%===================================================================
-%%% Streams
+%%% Random orders
 %%%===================================================================
 
-%% A reader never gets past `ended', so later items are lost.
-write(Id, Writer, Items, World) when is_integer(Id) ->
-    Reader = peer(Writer),
-    set_queue(Id, Reader, queue(Id, Reader, World) ++ Items, World).
+run_orders(Count, Faults) ->
+    Seed = list_to_integer(os:getenv("BARREL_P2P_SEED", integer_to_list(rand:uniform(1 bsl 30)))),
+    io:format(user, "~b orders with BARREL_P2P_SEED=~b~n", [Count, Seed]),
+    _ = rand:seed(exsss, Seed),
+    lists:foreach(fun(_) -> run(rand:uniform(?STEPS), Faults, sleep_model:new(), []) end, lists:seq(1, Count)).
 
-close(none, _Writer, World) -> World;
-close(Id, Writer, World) -> write(Id, Writer, [{ended, closed}], World).
+%% A disconnect ends an order, so it comes only among the last actions.
+run(0, _Faults, World, Path) ->
+    settle(?SETTLE_STEPS, World, Path);
+run(StepsLeft, Faults, World, Path) ->
+    {Disconnects, Inputs} = lists:partition(fun({_, Input}) -> Input =:= disconnect end, sleep_model:inputs(World)),
+    Choices =
+        case rand:uniform(40) of
+            1 -> Faults(World);
+            N when N =< 7, StepsLeft =< 8 -> Disconnects;
+            N when N =< 14 -> Inputs;
+            _ -> sleep_model:due(World)
+        end,
+    case Choices of
+        [] ->
+            run(StepsLeft - 1, Faults, World, Path);
+        _ ->
+            Action = pick(Choices),
+            run(StepsLeft - 1, Faults, act(Action, World, Path), [Action | Path])
+    end.
 
-lose_tail(Id, Reader, World) ->
-    Queue = queue(Id, Reader, World),
-    Kept = lists:sublist(Queue, rand:uniform(length(Queue) + 1) - 1),
-    set_queue(Id, Reader, Kept ++ [{ended, pick([closed, failed])}], World).
+settle(0, _World, Path) ->
+    error({never_settles, lists:reverse(Path)});
+settle(StepsLeft, World, Path) ->
+    case sleep_model:due(World) of
+        [] ->
+            check_if_settled([], World, Path);
+        Due ->
+            Action = pick(Due),
+            settle(StepsLeft - 1, act(Action, World, Path), [Action | Path])
+    end.
 
-queue(Id, Reader, #{queues := Queues}) ->
-    maps:get({Id, Reader}, Queues, []).
+pick(List) ->
+    lists:nth(rand:uniform(length(List)), List).
 
-set_queue(Id, Reader, Queue, #{queues := Queues} = World) ->
-    World#{queues := Queues#{{Id, Reader} => Queue}}.
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
 
-state(#side{machine = Machine}) -> barrel_p2p_dist_sleep:state(Machine).
+act(Action, World, Path) ->
+    with_path(fun() -> sleep_model:act(Action, World) end, [Action | Path]).
 
-peer(smaller) -> greater;
-peer(greater) -> smaller.
+check_if_settled([], World, Path) -> with_path(fun() -> sleep_model:assert_settled(World) end, Path);
+check_if_settled(_Due, _World, _Path) -> ok.
 
-tag(Event) when is_tuple(Event) -> element(1, Event);
-tag(Event) -> Event.
-
-pick(List) -> lists:nth(rand:uniform(length(List)), List).
+with_path(Fun, Path) ->
+    try
+        Fun()
+    catch
+        error:Reason:Stack ->
+            io:format(user, "after ~w~n", [lists:reverse(Path)]),
+            erlang:raise(error, Reason, Stack)
+    end.

@@ -1,6 +1,7 @@
 //! One distribution channel: the functions `dist_*`.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub(crate) struct ChannelNotifier {
     owners: Mutex<Owners>,
     /// Set if a port is the controller. Only then may a notification come from a scheduler.
     port_owner: OnceLock<Process>,
+    /// See [`dist_keep`].
+    is_kept: AtomicBool,
 }
 
 struct Owners {
@@ -105,6 +108,7 @@ impl ChannelNotifier {
         Self {
             owners: Mutex::new(owners),
             port_owner: OnceLock::new(),
+            is_kept: AtomicBool::new(false),
         }
     }
 
@@ -152,8 +156,15 @@ impl Resource for ChannelHandle {
     fn down<'a>(&'a self, _env: Env<'a>, pid: LocalPid, _monitor: Monitor) {
         let owned = self.channel.notifier().owners.lock().contains(pid);
         if owned {
-            self.channel.close();
+            close_unless_kept(&self.channel);
         }
+    }
+}
+
+/// Handles the exit of an owner or of the port.
+pub(crate) fn close_unless_kept(channel: &Channel<ChannelNotifier>) {
+    if !channel.notifier().is_kept.load(Ordering::SeqCst) {
+        channel.close();
     }
 }
 
@@ -505,6 +516,14 @@ fn dist_tick(handle: ResourceArc<ChannelHandle>) -> Atom {
 fn dist_stat<'a>(env: Env<'a>, handle: ResourceArc<ChannelHandle>) -> Term<'a> {
     let stat = handle.channel.stat();
     (atoms::ok(), stat.received, stat.sent, stat.queued).encode(env)
+}
+
+/// A kept stream outlasts its owners and its port, so that another process can add a backlog.
+#[rustler::nif]
+fn dist_keep(handle: ResourceArc<ChannelHandle>, is_kept: bool) -> Atom {
+    let notifier = handle.channel.notifier();
+    notifier.is_kept.store(is_kept, Ordering::SeqCst);
+    atoms::ok()
 }
 
 #[rustler::nif]

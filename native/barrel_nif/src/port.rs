@@ -28,7 +28,7 @@ use barrel_quic::stream::{Demand, Stream, Watch};
 use parking_lot::Mutex;
 
 use self::inet::{Facts, Options, Traffic};
-use crate::dist::ChannelNotifier;
+use crate::dist::{ChannelNotifier, close_unless_kept};
 use crate::raw::driver::{Driver, NewBinary, Packet, Port, Process, Selected};
 
 /// Commands of `port_control/3`; `barrel_p2p_dist_port` describes them.
@@ -134,8 +134,8 @@ impl Driver for Controller {
     /// Closes the channel. Packets already accepted from ERTS are still sent.
     fn stop(mut self, port: &Port) {
         self.release_watch(port);
-        self.channel.close();
-        self.source.close();
+        close_unless_kept(&self.channel);
+        close_unless_kept(&self.source);
     }
 
     /// Packets wait for a task that runs after ERTS has handed over all it has.
