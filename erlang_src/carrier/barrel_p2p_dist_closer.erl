@@ -12,7 +12,7 @@
 %%% unreachable peer checks all its channels when it returns.
 %%%
 %%% The listeners of this module ({@link barrel_p2p_listeners}) get the cast `{announce, Closer, Node, Ticket}'
-%%% if the peer must learn of the end through other members. That holds until the closer exits.
+%%% if the peer must learn of the end through other members.
 -module(barrel_p2p_dist_closer).
 
 %% API

@@ -16,10 +16,10 @@
 %%%
 %%% After the exit of the channel, `open' puts the backlog on its stream, and closes that. `parted' wakes
 %%% the peer's end for the backlog, or accepts the peer's wake, by the rules of a running channel.
-%%% Without a backlog it sends GONE. It pauses between two attempts, and stops dialling after a refusal.
+%%% Without a backlog it sends GONE. It pauses between two attempts, and stops after a refusal.
 %%%
-%%% A closer that is *overdue* announces the end through the other members. It never does so while it
-%%% has a backlog, which the announcement would overtake.
+%%% A closer that is refused or *overdue* announces the end through the other members. It never does so
+%%% while it has a backlog, which the announcement would overtake.
 -module(barrel_p2p_dist_closer_machine).
 
 %% API
@@ -43,7 +43,7 @@
         | {parted, Former :: stream() | none}
         | {offered, stream(), resume | gone}
         | dialling
-        | {paused, dial | wait},
+        | paused,
     %% the streams of requests that the running channel has not answered
     requests = [] :: [stream()],
     is_overdue = false :: boolean()
@@ -159,15 +159,13 @@ exited({offered, Stream, _Word}, {answer, resumed}, Machine) ->
 exited({offered, Stream, _Word}, {answer, gone}, Machine) ->
     drop_backlog([{close, Stream}, stop], Machine);
 exited({offered, Stream, _Word}, {answer, _ClosedOrFailed}, Machine) ->
-    {[{close, Stream}, pause], Machine#machine{phase = {paused, dial}}};
-exited({paused, dial}, {paused, _}, #machine{channel = backlog, is_overdue = false} = Machine) ->
+    {[{close, Stream}, pause], Machine#machine{phase = paused}};
+exited(paused, {paused, _}, #machine{channel = backlog, is_overdue = false} = Machine) ->
     {[dial], Machine#machine{phase = dialling}};
-exited({paused, _Then}, {paused, unneeded}, Machine) ->
+exited(paused, {paused, unneeded}, Machine) ->
     drop_backlog([stop], Machine);
-exited({paused, dial}, {paused, needed}, Machine) ->
+exited(paused, {paused, needed}, Machine) ->
     {announcement(Machine) ++ [dial], Machine#machine{phase = dialling}};
-exited({paused, wait}, {paused, needed}, Machine) ->
-    {announcement(Machine) ++ [pause], Machine};
 exited(_Phase, overdue, Machine) ->
     Overdue = Machine#machine{is_overdue = true},
     {announcement(Overdue), Overdue};
@@ -187,11 +185,13 @@ handle_request(Phase, _Word, Stream, #machine{ticket = Ticket} = Machine) ->
 
 %% A firewall of the peer can look like a closed port.
 handle_failure(Failure, Machine) when Failure =:= timeout; Failure =:= closed_port ->
-    drop_backlog([pause], Machine#machine{phase = {paused, dial}});
-handle_failure({auth, Code}, Machine) when Code =:= unknown_key; Code =:= changed_key; Code =:= distrusted ->
-    drop_backlog([alert, pause], Machine#machine{phase = {paused, wait}});
-handle_failure({auth, _Code}, Machine) ->
-    drop_backlog([pause], Machine#machine{phase = {paused, wait}});
+    drop_backlog([pause], Machine#machine{phase = paused});
+handle_failure({auth, Code}, #machine{ticket = Ticket} = Machine) when
+    Code =:= unknown_key; Code =:= changed_key; Code =:= distrusted
+->
+    drop_backlog([alert, {announce, Ticket}, stop], Machine);
+handle_failure({auth, _Code}, #machine{ticket = Ticket} = Machine) ->
+    drop_backlog([{announce, Ticket}, stop], Machine);
 %% One of the nodes has a new start, whose record wakes the channels to the former one.
 handle_failure(Failure, Machine) when Failure =:= restarted; Failure =:= endpoint_closed ->
     drop_backlog([stop], Machine).
@@ -221,4 +221,4 @@ close({parted, Stream}) -> [{close, Stream}];
 close({open, Stream}) -> [{close, Stream}];
 close({offered, Stream, _Word}) -> [{close, Stream}];
 close(dialling) -> [];
-close({paused, _Then}) -> [].
+close(paused) -> [].

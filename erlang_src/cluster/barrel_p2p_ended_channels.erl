@@ -4,8 +4,11 @@
 %%% @doc Carries the end of a sleeping channel to a peer that only other members reach.
 %%%
 %%% That peer is a healthy member, so nothing else would wake its end. This process publishes one
-%%% internal entry for each overdue {@link barrel_p2p_dist_closer}, and removes it when that exits. A node
-%%% that finds its name in an entry ends that channel. No other channel wakes.
+%%% internal entry for each {@link barrel_p2p_dist_closer} that asks for it. A node that finds its name in
+%%% an entry ends that channel. No other channel wakes.
+%%%
+%%% An entry outlasts its closer by the idle timeout. A peer that the gossip has not reached by then
+%%% is unreachable, and checks all its channels when it returns.
 -module(barrel_p2p_ended_channels).
 -behaviour(gen_server).
 
@@ -59,8 +62,11 @@ handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = 
     {noreply, State};
 handle_info({'DOWN', _Monitor, process, Closer, _Why}, #state{own = Own} = State) when is_map_key(Closer, Own) ->
     {Id, Rest} = maps:take(Closer, Own),
-    ok = barrel_p2p_entries:remove(State#state.subscription, [Id]),
+    _ = erlang:send_after(barrel_p2p_ticktime:applied_timeout_ms(), self(), {remove, Id}),
     {noreply, State#state{own = Rest}};
+handle_info({remove, Id}, #state{subscription = Subscription} = State) ->
+    ok = barrel_p2p_entries:remove(Subscription, [Id]),
+    {noreply, State};
 handle_info(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.

@@ -78,7 +78,8 @@ faults(World) ->
      || Who <- ?SIDES, Id <- streams(maps:get(Who, World)), Kept <- [0, 1, 2], How <- [closed, failed]
     ],
     Failures = [{Who, {connect, timeout}} || {Who, {connect, ok}} <- due(World)],
-    Breaks ++ Failures ++ [{smaller, {cut, Cause}} || Cause <- [timeout, closed_port, {auth, bad_secret}]].
+    Causes = [timeout, closed_port, {auth, changed_key}, {auth, token_expired}],
+    Breaks ++ Failures ++ [{smaller, {cut, Cause}} || Cause <- Causes].
 
 %% @doc What will happen sooner or later.
 -spec due(world()) -> [action()].
@@ -328,7 +329,7 @@ perform_in_closer(dial, Who, _Side, World) ->
     add_wait(dial, Who, World);
 perform_in_closer(pause, Who, _Side, World) ->
     add_wait(paused, Who, World);
-perform_in_closer(report_backlog, _Who, _Side, World) ->
+perform_in_closer(Effect, _Who, _Side, World) when Effect =:= report_backlog; Effect =:= alert ->
     World;
 perform_in_closer(stop, Who, _Side, World) ->
     stop_closer(Who, World).
