@@ -28,6 +28,7 @@
     a_halt_is_noticed/1,
     an_orderly_stop_is_noticed/1,
     a_stop_waits_for_a_slow_wake/1,
+    a_stop_waits_for_the_backlog_of_a_disconnect/1,
     a_stop_warns_of_a_dropped_backlog/1,
     a_leave_wakes_and_keeps_the_channel/1,
     a_stop_of_the_application_wakes_and_keeps_the_channel/1,
@@ -73,6 +74,7 @@ groups() ->
             a_halt_is_noticed,
             an_orderly_stop_is_noticed,
             a_stop_waits_for_a_slow_wake,
+            a_stop_waits_for_the_backlog_of_a_disconnect,
             a_stop_warns_of_a_dropped_backlog,
             a_leave_wakes_and_keeps_the_channel,
             a_stop_of_the_application_wakes_and_keeps_the_channel,
@@ -158,9 +160,19 @@ restart_when_down(Config, Stopped, Peer) ->
     sleeping:join([Peer, cluster:restart(?config(cluster, Config), Stopped)]).
 
 a_stop_waits_for_a_slow_wake(Config) ->
+    assert_stop_waits(Config, fun(_A, _B) -> true end).
+
+a_stop_waits_for_the_backlog_of_a_disconnect(Config) ->
+    assert_stop_waits(Config, fun(A, B) ->
+        true = cluster:await_equal(A, {sleeping, state, [B]}, waking, ?SOON),
+        cluster:call(A, erlang, disconnect_node, [B])
+    end).
+
+assert_stop_waits(Config, BeforeStop) ->
     {A, B} = await_pair(Config),
     ok = cluster:signal(B, "STOP"),
     ok = sleeping:send(A, B),
+    true = BeforeStop(A, B),
     ok = peer:cast(cluster:peer(A), init, stop, []),
     timer:sleep(1800),
     ok = cluster:signal(B, "CONT"),

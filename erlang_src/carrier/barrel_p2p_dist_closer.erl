@@ -182,7 +182,7 @@ handle_message({sync, Alias}, State) ->
 handle_message({exit, How}, State) ->
     State#state{exit = How};
 handle_message(stop, State) ->
-    perform_effect(stop, State);
+    terminate(State);
 handle_message({'DOWN', _Monitor, process, Output, Why}, #state{output = Output} = State) ->
     _ = erlang:send_after(?OVERDUE_MS, self(), overdue),
     Exited = State#state{exit = classify_exit(Why, State#state.exit)},
@@ -291,8 +291,12 @@ perform_effect(alert, #state{sleeper = #{node := Node}} = State) ->
         {error, not_found} -> ok = barrel_p2p_dist_watch:alert_members()
     end,
     State;
+perform_effect(stop, State) ->
+    terminate(State).
+
 %% The exit also ends a dial, and closes the streams of unread requests.
-perform_effect(stop, #state{sleeper = #{node := Node, peer := Peer}}) ->
+-spec terminate(#state{}) -> no_return().
+terminate(#state{sleeper = #{node := Node, peer := Peer}}) ->
     try
         ets:delete_object(?TABLE, {Node, self(), Peer})
     catch
