@@ -77,6 +77,7 @@
     barrel_p2p_raft_dependency,
     barrel_p2p_raft_local,
     barrel_p2p_raft_temporary,
+    barrel_p2p_topics,
     barrel_p2p_verdict
 ]).
 

@@ -1,17 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The subscribers of a server, each with a monitor and a value such as its filter.
+%%% @doc The subscribers of a server, each with a monitor and a value. For many topics of one
+%%% subscriber, see {@link barrel_p2p_topics}.
 %%%
 %%% The functions run in the server. It receives `{subscriber_down, Monitor, process, Pid, Reason}' when a subscriber
 %%% exits, and then calls {@link remove/2}. A subscriber on another node has a {@link barrel_p2p_forwarder}.
 -module(barrel_p2p_subscribers).
 
 %% API
--export([new/0, restore/1, has_any/1, put/3, get/3, remove/2, count/1, to_list/1, send/2, send/3]).
+-export([new/0, restore/1, has_any/1, put/3, get/3, remove/2, count/1, to_list/1, send/2]).
 
 %% Internal
--export([create_table/0]).
+-export([create_table/0, start_monitor/1, end_monitor/2]).
 
 -export_type([subscribers/1]).
 
@@ -52,6 +53,8 @@ put(Pid, Value, {Name, Subscribers}) ->
         _ -> {Name, Subscribers#{Pid => {start_monitor(Pid), Value}}}
     end.
 
+%% @private
+-spec start_monitor(pid()) -> reference() | forwarder.
 start_monitor(Pid) when node(Pid) =:= node() ->
     erlang:monitor(process, Pid, [{tag, subscriber_down}]);
 start_monitor(Pid) ->
@@ -67,14 +70,19 @@ get(Pid, {_, Subscribers}, Default) ->
 -spec remove(pid(), subscribers(Value)) -> subscribers(Value).
 remove(Pid, {Name, Subscribers}) ->
     _ = Name =:= undefined orelse ets:delete(?TABLE, {Name, Pid}),
-    ok = end_monitor(Pid, maps:get(Pid, Subscribers, none)),
-    {Name, maps:remove(Pid, Subscribers)}.
+    case maps:take(Pid, Subscribers) of
+        {{Monitor, _Value}, Rest} ->
+            ok = end_monitor(Pid, Monitor),
+            {Name, Rest};
+        error ->
+            {Name, Subscribers}
+    end.
 
-end_monitor(_Pid, none) ->
-    ok;
-end_monitor(Pid, {forwarder, _Value}) ->
+%% @private
+-spec end_monitor(pid(), reference() | forwarder) -> ok.
+end_monitor(Pid, forwarder) ->
     barrel_p2p_forwarder:stop(Pid);
-end_monitor(_Pid, {Monitor, _Value}) ->
+end_monitor(_Pid, Monitor) ->
     %% Without `flush', which would search the whole mailbox after each exit.
     true = erlang:demonitor(Monitor),
     ok.
@@ -93,14 +101,3 @@ to_list({_, Subscribers}) ->
 -spec send(Message :: term(), subscribers(_)) -> ok.
 send(Message, {_, Subscribers}) ->
     lists:foreach(fun(Pid) -> barrel_p2p_forwarder:send(Pid, Message) end, maps:keys(Subscribers)).
-
-%% @doc Sends a message to the subscribers for whose value `Wants' returns `true'.
--spec send(Message :: term(), Wants :: fun((Value) -> boolean()), subscribers(Value)) -> ok.
-send(Message, Wants, {_, Subscribers}) ->
-    Send = fun(Pid, {_, Value}) ->
-        case Wants(Value) of
-            true -> barrel_p2p_forwarder:send(Pid, Message);
-            false -> ok
-        end
-    end,
-    maps:foreach(Send, Subscribers).

@@ -63,7 +63,8 @@
 %% </ul>
 
 -record(state, {
-    subscribers :: barrel_p2p_subscribers:subscribers(all | [Tag :: term()]),
+    %% a topic is `all' or `{tag, Tag}'
+    subscribers :: barrel_p2p_topics:topics(),
     undecodable = 0 :: non_neg_integer()
 }).
 
@@ -110,7 +111,7 @@ subscribe(Pid) when is_pid(Pid) ->
 %% @doc Subscribes `Pid' to the messages with this tag. Each call adds a tag.
 -spec subscribe(pid(), Tag :: term()) -> ok.
 subscribe(Pid, Tag) when is_pid(Pid) ->
-    gen_server:call(?MODULE, {subscribe, Pid, Tag, one}).
+    gen_server:call(?MODULE, {subscribe, Pid, {tag, Tag}}).
 
 %% @doc Ends all subscriptions of `Pid'.
 -spec unsubscribe(pid()) -> ok.
@@ -160,22 +161,16 @@ start_link() ->
 %% @private
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    {ok, #state{subscribers = barrel_p2p_subscribers:restore(?MODULE)}}.
+    {ok, #state{subscribers = barrel_p2p_topics:restore(?MODULE)}}.
 
 %% @private
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(undecodable, _From, #state{undecodable = Undecodable} = State) ->
     {reply, Undecodable, State};
-handle_call({subscribe, Pid, all}, _From, State) ->
-    {reply, ok, update_tags(Pid, fun(_) -> all end, State)};
-handle_call({subscribe, Pid, Tag, one}, _From, State) ->
-    AddTag = fun
-        (all) -> all;
-        (Tags) -> [Tag | lists:delete(Tag, Tags)]
-    end,
-    {reply, ok, update_tags(Pid, AddTag, State)};
-handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
-    {reply, ok, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
+handle_call({subscribe, Pid, Topic}, _From, #state{subscribers = Subscribers} = State) ->
+    {reply, barrel_p2p_topics:add(Pid, Topic, Subscribers), State};
+handle_call({unsubscribe, Pid}, _From, State) ->
+    {reply, ok, remove_subscriber(Pid, State)};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -184,7 +179,7 @@ handle_call(_Request, _From, State) ->
 handle_cast({received, Body}, #state{undecodable = Undecodable} = State) ->
     case barrel_p2p_term:decode(Body) of
         {ok, {Tag, _} = Message} ->
-            deliver(Tag, Message, State),
+            ok = deliver(Tag, Message, State),
             {noreply, State};
         _ ->
             {noreply, State#state{undecodable = Undecodable + 1}}
@@ -195,8 +190,8 @@ handle_cast(Message, State) ->
 
 %% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
-    {noreply, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
+handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
+    {noreply, remove_subscriber(Pid, State)};
 handle_info(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
@@ -205,13 +200,9 @@ handle_info(Message, State) ->
 %%% Internal
 %%%===================================================================
 
-update_tags(Pid, Change, #state{subscribers = Subscribers} = State) ->
-    Tags = Change(barrel_p2p_subscribers:get(Pid, Subscribers, [])),
-    State#state{subscribers = barrel_p2p_subscribers:put(Pid, Tags, Subscribers)}.
+remove_subscriber(Pid, #state{subscribers = Subscribers} = State) ->
+    _Unused = barrel_p2p_topics:remove(Pid, Subscribers),
+    State.
 
 deliver(Tag, Message, #state{subscribers = Subscribers}) ->
-    Wants = fun
-        (all) -> true;
-        (Tags) -> lists:member(Tag, Tags)
-    end,
-    barrel_p2p_subscribers:send({plumtree_broadcast, Message}, Wants, Subscribers).
+    barrel_p2p_topics:send({plumtree_broadcast, Message}, [all, {tag, Tag}], Subscribers).

@@ -7,7 +7,7 @@
 -include_lib("eunit/include/eunit.hrl").
 
 subscribers_test_() ->
-    [{spawn, Test} || Test <- [fun a_subscriber_has_one_monitor_until_it_is_removed/0, fun a_message_reaches_the_subscribers_that_want_it/0]].
+    [{spawn, Test} || Test <- [fun a_subscriber_has_one_monitor_until_it_is_removed/0, fun a_message_reaches_the_subscribers/0]].
 
 a_subscriber_has_one_monitor_until_it_is_removed() ->
     Pid = spawn(fun() -> receive stop -> ok end end),
@@ -19,8 +19,7 @@ a_subscriber_has_one_monitor_until_it_is_removed() ->
     Pid ! stop,
     ?assertMatch({subscriber_down, _, process, Pid, normal}, receive Message -> Message end).
 
-a_message_reaches_the_subscribers_that_want_it() ->
+a_message_reaches_the_subscribers() ->
     Subscribers = barrel_p2p_subscribers:put(self(), red, barrel_p2p_subscribers:new()),
-    [ok = barrel_p2p_subscribers:send(Colour, fun(Wanted) -> Wanted =:= Colour end, Subscribers) || Colour <- [blue, red]],
     ok = barrel_p2p_subscribers:send(all, Subscribers),
-    ?assertEqual([red, all], [receive Message -> Message end || _ <- [first, second]]).
+    ?assertEqual(all, receive Message -> Message end).

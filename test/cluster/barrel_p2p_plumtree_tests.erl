@@ -45,13 +45,13 @@ an_unsubscribed_process_gets_nothing() ->
     ?assertEqual(ok, barrel_p2p_plumtree:unsubscribe(self())).
 
 a_dead_subscriber_is_forgotten() ->
-    {Pid, Monitor} = spawn_monitor(fun() -> ok = barrel_p2p_plumtree:subscribe(self()) end),
+    {Pid, Monitor} = spawn_monitor(fun() -> ok = barrel_p2p_plumtree:subscribe(self(), of_the_dead) end),
     receive
         {'DOWN', Monitor, process, Pid, Reason} -> ?assertEqual(normal, Reason)
     end,
     test_groups:await(fun() ->
         Subscribers = test_state:get(barrel_p2p_plumtree, subscribers),
-        not lists:keymember(Pid, 1, barrel_p2p_subscribers:to_list(Subscribers))
+        not barrel_p2p_topics:has_subscribers({tag, of_the_dead}, Subscribers)
     end).
 
 more_than_a_mebibyte_is_refused() ->
