@@ -17,7 +17,7 @@
 
 %% API
 -export([encode/1, normalize/1, normalize_and_encode/1, decode/1, decode_name/1]).
--export([has_map_keys/1, check/3, is_too_deep/1]).
+-export([has_map_keys/1, check/3, check_key/2, is_too_deep/1]).
 
 %% The creator pid in the encoding of a fun: <0.0.0> of `nonode@nohost'. The value is arbitrary, but must be
 %% the same on every node.
@@ -38,10 +38,12 @@ encode(Term) ->
         Part -> iolist_to_binary([131 | Part])
     end.
 
-%% @doc Returns the normal form of a key.
+%% @doc Returns the normal form of a key. One that {@link is_too_deep/1. is too deep} stays as it is, because
+%% encoding it could take seconds.
 -spec normalize(term()) -> term().
 normalize(Term) ->
-    case canonical(Term) of
+    case is_too_deep(Term) orelse canonical(Term) of
+        true -> Term;
         plain -> Term;
         Part -> binary_to_term(iolist_to_binary([131 | Part]))
     end.
@@ -105,6 +107,20 @@ check(Key, Value, MaxBytes) ->
         true -> {error, too_large};
         false -> hd([{error, too_deep} || is_too_deep(Key)] ++ [ok])
     end.
+
+%% @doc Returns the limit that a key exceeds, for a read that has not found it.
+-spec check_key(Key :: term(), MaxBytes :: pos_integer()) -> ok | {error, too_large | too_deep}.
+check_key(Key, MaxBytes) ->
+    case {is_too_large(Key, MaxBytes), is_too_deep(Key)} of
+        {true, _} -> {error, too_large};
+        {false, true} -> {error, too_deep};
+        {false, false} -> ok
+    end.
+
+is_too_large(Key, MaxBytes) ->
+    erlang:external_size(Key) > MaxBytes andalso
+        (barrel_p2p_term:is_larger(Key, MaxBytes) orelse
+            byte_size(term_to_binary(Key, [{minor_version, 2}])) > MaxBytes).
 
 %% @doc Whether more than 128 maps or funs are nested in each other. Such a key is refused in new writes, but is still
 %% read from files and from other nodes.

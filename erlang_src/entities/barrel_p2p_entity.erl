@@ -226,6 +226,7 @@ call(Name, Key, Request) ->
 %% <li>`overloaded': the key has 10,000 queued requests, or its node uses 90 % of the processes that
 %% the flag `+P' allows.</li>
 %% <li>`not_distributed': this VM is set up for a cluster, but has no node name.</li>
+%% <li>`too_deep': the key nests more than 128 maps or funs.</li>
 %% <li>`calling_self': an entity has called its own key.</li>
 %% <li>`{start_failed, Cause}': `init' has failed or timed out, or `Cause' is `{load_failed, Why}'. The
 %% saved state and the queued casts are kept.</li>
@@ -321,8 +322,13 @@ list_specs_named(Name) ->
     [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name].
 
 request(Name, Key, Request, Timeout) ->
-    Normal = barrel_p2p_canonical:normalize(Key),
-    barrel_p2p_entity_partition:request(Name, Normal, Request, barrel_p2p_time:deadline(Timeout)).
+    case barrel_p2p_canonical:is_too_deep(Key) of
+        true ->
+            {error, too_deep};
+        false ->
+            Normal = barrel_p2p_canonical:normalize(Key),
+            barrel_p2p_entity_partition:request(Name, Normal, Request, barrel_p2p_time:deadline(Timeout))
+    end.
 
 unwrap({ok, Reply}, _Function, _Arguments) -> Reply;
 unwrap({error, Reason}, Function, Arguments) -> exit({Reason, {?MODULE, Function, Arguments}}).

@@ -106,9 +106,15 @@ resign(Name) ->
     end.
 
 %% @doc Returns the leader as this node sees it. A task without a node name cannot see it.
--spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed}.
+-spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed | too_large | too_deep}.
 leader(Name) ->
-    case find_leader([Candidate || {ok, Key} <- [barrel_p2p_leader_candidates:key(Name)], Candidate <- candidates(Key)]) of
+    case barrel_p2p_leader_candidates:key(Name) of
+        {ok, Key} -> leader_of_key(Key);
+        {error, _} = Refusal -> Refusal
+    end.
+
+leader_of_key(Key) ->
+    case find_leader(candidates(Key)) of
         #{pid := Pid} -> {ok, node(Pid), Pid};
         undefined -> barrel_p2p_mode:unless_task(fun() -> {error, no_leader} end)
     end.
@@ -149,9 +155,7 @@ is_option(_) -> false.
 %% process of the candidacy.
 -spec enter(Name :: term(), Options :: map()) -> {ok, Candidacy :: pid(), {leader, fence()} | follower} | {error, error()}.
 enter(Name, Options) ->
-    case barrel_p2p_canonical:is_too_deep(Name) orelse barrel_p2p_leader_candidates:key(Name) of
-        true ->
-            {error, too_deep};
+    case barrel_p2p_leader_candidates:key(Name) of
         {ok, Key} ->
             Args = maps:merge(#{name => Name, key => Key, pid => self(), priority => 0}, Options),
             try
@@ -188,7 +192,7 @@ start_candidacy(#{key := Key} = Args) ->
 find_own(Name) ->
     case barrel_p2p_leader_candidates:key(Name) of
         {ok, Key} -> barrel_p2p_leader_candidates:find_own(Key);
-        {error, too_large} -> error
+        {error, _Limit} -> error
     end.
 
 candidates(Key) ->

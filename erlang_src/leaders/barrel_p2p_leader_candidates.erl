@@ -53,12 +53,15 @@
 %%%===================================================================
 
 %% @doc Encodes a name.
--spec key(Name :: term()) -> {ok, key()} | {error, too_large}.
+-spec key(Name :: term()) -> {ok, key()} | {error, too_large | too_deep}.
 key(Name) ->
-    case barrel_p2p_term:is_larger(Name, ?MAX_NAME_BYTES) orelse barrel_p2p_canonical:encode(Name) of
-        Key when is_binary(Key), byte_size(Key) =< ?MAX_NAME_BYTES -> {ok, Key};
-        _ -> {error, too_large}
+    case barrel_p2p_canonical:check_key(Name, ?MAX_NAME_BYTES) of
+        ok -> check_size(barrel_p2p_canonical:encode(Name));
+        {error, _} = Refusal -> Refusal
     end.
+
+check_size(Key) when byte_size(Key) =< ?MAX_NAME_BYTES -> {ok, Key};
+check_size(_Key) -> {error, too_large}.
 
 %% @doc Returns the candidates on other reachable nodes.
 -spec others(key()) -> [candidate()].

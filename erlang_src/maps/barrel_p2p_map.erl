@@ -233,17 +233,23 @@ prepare_remove(Name, Key) ->
 
 %% A removal is a write, but a deep key that an earlier release has stored must stay removable.
 encode_removed_key(Name, Key) ->
-    case barrel_p2p_canonical:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
-        true -> {error, too_deep};
-        false -> check_key_size(barrel_p2p_canonical:encode(Key))
+    case barrel_p2p_canonical:check_key(Key, ?MAX_BYTES) of
+        ok -> check_key_size(barrel_p2p_canonical:encode(Key));
+        {error, _} = Refusal -> encode_if_stored(get(Name, Key), Key, Refusal)
     end.
+
+%% An earlier release may have written a deeper key.
+encode_if_stored({ok, _Value}, Key, _Refusal) -> {ok, barrel_p2p_canonical:encode(Key)};
+encode_if_stored(_Absent, _Key, Refusal) -> Refusal.
 
 check_key_size(Bytes) when byte_size(Bytes) >= ?MAX_BYTES -> {error, too_large};
 check_key_size(Bytes) -> {ok, Bytes}.
 
 %% @doc Reads a value. While the file of a map with `persist' is being read or is unreadable, a
-%% missing key gives `{error, {disk, Text}}', because the file may contain it.
--spec get(name(), key()) -> {ok, value()} | not_found | {error, read_error() | {disk, Text :: binary()}}.
+%% missing key gives `{error, {disk, Text}}', because the file may contain it. A key that no write
+%% accepts gives `too_large' or `too_deep'.
+-spec get(name(), key()) ->
+    {ok, value()} | not_found | {error, read_error() | too_large | too_deep | {disk, Text :: binary()}}.
 get(Name, Key) ->
     read(Name, fun(Table, File) -> to_read_result(lookup(Table, Key), File) end, not_found).
 
@@ -251,18 +257,24 @@ get(Name, Key) ->
 to_read_result(not_found, read) -> not_found;
 to_read_result(not_found, reading) -> {error, {disk, <<"the file of the stores is not read yet">>}};
 to_read_result(not_found, {unreadable, Cause}) -> {error, {disk, Cause}};
-to_read_result({ok, _} = Found, _File) -> Found.
+to_read_result(FoundOrRefused, _File) -> FoundOrRefused.
 
 lookup(Table, Key) ->
     case find(Table, Key) of
         not_found ->
             %% few keys differ from their normal form, so that lookup comes second
             case barrel_p2p_canonical:normalize(Key) of
-                Key -> not_found;
+                Key -> explain_absence(Key);
                 Normal -> find(Table, Normal)
             end;
         Found ->
             Found
+    end.
+
+explain_absence(Key) ->
+    case barrel_p2p_canonical:check_key(Key, ?MAX_BYTES) of
+        ok -> not_found;
+        {error, _} = Refusal -> Refusal
     end.
 
 find(Table, Key) ->

@@ -268,9 +268,9 @@ unsubscribe(Pid) when is_pid(Pid) ->
 %% returns.
 -spec ack(Key :: term(), fence()) -> ok | {error, not_started}.
 ack(Key, Fence) when is_integer(Fence) ->
-    case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
-        true -> ok;
-        false -> barrel_p2p_reminder_server:ack(barrel_p2p_canonical:normalize(Key), Fence)
+    case barrel_p2p_canonical:check(Key, [], ?MAX_KEY_BYTES) of
+        ok -> barrel_p2p_reminder_server:ack(barrel_p2p_canonical:normalize(Key), Fence);
+        {error, _Limit} -> ok
     end.
 
 %% @doc Returns the earliest `Max' reminders of the cluster, with and without a queue. Scans all of them.
@@ -619,9 +619,9 @@ remove_attempts({Queue, Key} = Name) ->
     end.
 
 find({Queue, Key}) ->
-    case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
-        true -> {error, too_large};
-        false -> barrel_p2p_reminder_server:find(Queue, barrel_p2p_canonical:normalize(Key))
+    case barrel_p2p_canonical:check(Key, [], ?MAX_KEY_BYTES) of
+        ok -> barrel_p2p_reminder_server:find(Queue, barrel_p2p_canonical:normalize(Key));
+        {error, _} = Refusal -> Refusal
     end.
 
 %% The first `find' opens the map.

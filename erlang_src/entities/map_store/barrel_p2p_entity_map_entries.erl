@@ -226,7 +226,7 @@ put_version(Map, Key, #{content := {_Kind, Value}} = Version) ->
 %% The map may have refused only the receipt. The version would then conflict with all that it replaces.
 ensure_receipt(#{store := {map, Map}} = Spec, Key, #{fence := Fence} = Version) ->
     ReceiptKey = receipt_key(Key, Fence),
-    IsAbsent = lists:member(barrel_p2p_map:get(Map, ReceiptKey), [not_found, {error, no_such_map}]),
+    IsAbsent = lists:member(barrel_p2p_map:get(Map, ReceiptKey), [not_found, {error, no_such_map}, {error, too_large}]),
     IsLacked = IsAbsent andalso is_in_conflict(Spec, Key),
     case IsLacked andalso barrel_p2p_map:put(Map, ReceiptKey, encode_receipt(Version), write_options(Map)) of
         {error, NoRoom} when NoRoom =:= full; NoRoom =:= too_large ->

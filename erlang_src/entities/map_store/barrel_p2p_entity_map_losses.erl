@@ -46,6 +46,7 @@ keep_once(#{store := {map, Map}} = Spec, Key, Id, Content) ->
     MapKey = {<<"lost">>, Key, Id},
     case barrel_p2p_map:get(Map, MapKey) of
         not_found -> report_written(write(Map, MapKey, encode(Content)), Spec, Key);
+        {error, too_large} = Refusal -> report_written(Refusal, Spec, Key);
         {error, no_such_map} = Error -> Error;
         _KeptOrUnreadable -> ok
     end.
