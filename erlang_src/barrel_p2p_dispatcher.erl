@@ -22,6 +22,9 @@
     gossip :: barrel_p2p_gossip:state(),
     %% timer that removes the services and members that a restarted gossip node has not confirmed
     unconfirmed :: reference() | undefined,
+    announced = barrel_p2p_service_announced:new() :: barrel_p2p_service_announced:announced(),
+    %% runs while announced services are unconfirmed
+    announced_timer :: reference() | undefined,
     %% timer of the next check while this node waits for maps
     recheck :: reference() | undefined,
     %% for maps with a long mailbox: about this many of its messages are changes, the others are requests
@@ -70,6 +73,10 @@ handle_call(Request, From, #state{gossip = Gossip} = State) ->
 handle_cast(retry_services, State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:retry_hidden()),
     {noreply, State};
+handle_cast({announced_services, Node, Changes, Marks}, State) ->
+    Accepted = accept_services(Node, Changes, State),
+    ok = barrel_p2p_service_inbox:unmark(Marks),
+    {noreply, Accepted};
 handle_cast(map_synced, State) ->
     {noreply, update_coordination(State)};
 handle_cast({check_token, Clock}, State) ->
@@ -93,6 +100,8 @@ handle_info({applied, _Request} = Applied, State) ->
     {noreply, update_lifecycle(Applied, Checked)};
 handle_info({timeout, Timer, recheck}, #state{recheck = Timer} = State) ->
     {noreply, update_coordination(State)};
+handle_info({timeout, Timer, announced}, #state{announced_timer = Timer} = State) ->
+    {noreply, check_announced(State#state{announced_timer = undefined})};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
     _ = barrel_p2p_entries:notify([services_complete]),
     #state{gossip = Gossip} = Completed = handle_event(services_complete, State#state{unconfirmed = undefined}),
@@ -118,8 +127,8 @@ perform_all(Effects, State) ->
     lists:foldl(fun perform/2, State, Effects).
 
 %% Services of other nodes stay visible until they are confirmed or ?UNCONFIRMED_MS has passed.
-perform({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
-    ok = barrel_p2p_services:mark_stale(),
+perform({restarted, LastSeen}, #state{unconfirmed = Old} = Before) ->
+    State = set_announced(barrel_p2p_service_announced:apply_event(services_reset, Before#state.announced), Before),
     %% first the write queue, which cancels the services that it holds
     ok = barrel_p2p_entries:gossip_started(),
     ok = barrel_p2p_registry:gossip_started(),
@@ -211,6 +220,34 @@ update_token(Event, #state{token = Token} = State) ->
     perform_all(Actions, State#state{token = Next}).
 
 %%%===================================================================
+%%% Announced services
+%%%===================================================================
+
+accept_services(Node, Changes, State) ->
+    Now = barrel_p2p_time:now_ms(),
+    Accept = fun(Change, #state{announced = Announced} = Acc) ->
+        set_announced(barrel_p2p_service_announced:accept(Now, Node, Change, Announced), Acc)
+    end,
+    case Node =/= node() andalso barrel_p2p_directory:is_member(Node) of
+        true -> lists:foldl(Accept, State, Changes);
+        false -> State
+    end.
+
+%% The next check repeats a question that could not be sent.
+check_announced(#state{announced = Announced} = State) ->
+    Now = barrel_p2p_time:now_ms(),
+    {Changes, Rest} = barrel_p2p_service_announced:expire(Now, barrel_p2p_directory:members(), Announced),
+    maps:foreach(fun barrel_p2p_service_inbox:ask/2, barrel_p2p_service_announced:questions(Now, Rest)),
+    set_announced({Changes, Rest}, State).
+
+set_announced({Changes, Announced}, #state{announced_timer = Timer} = State) ->
+    ok = barrel_p2p_registry:notify_changes(Changes),
+    case barrel_p2p_service_announced:is_empty(Announced) of
+        true -> State#state{announced = Announced};
+        false -> State#state{announced = Announced, announced_timer = barrel_p2p_announcer:schedule_check(Timer)}
+    end.
+
+%%%===================================================================
 %%% Events
 %%%===================================================================
 
@@ -231,7 +268,8 @@ maybe_sample_side(_NodeDown) -> barrel_p2p_ownership:sample_side().
 
 %% The changes of consecutive service events reach the registry in one message. `Changes' has the newest first.
 handle_events([Event | Events], Changes, State) when element(1, Event) =:= service_up; element(1, Event) =:= service_down; Event =:= services_reset ->
-    handle_events(Events, lists:reverse(barrel_p2p_services:apply_event(Event), Changes), State);
+    {New, Announced} = barrel_p2p_service_announced:apply_event(Event, State#state.announced),
+    handle_events(Events, lists:reverse(New, Changes), State#state{announced = Announced});
 handle_events([Event | Events], Changes, State) when element(1, Event) =:= entry_up; element(1, Event) =:= entry_down; element(1, Event) =:= internal_broadcast ->
     handle_events(Events, Changes, State);
 handle_events(Events, Changes, State) ->
@@ -264,8 +302,12 @@ handle_event({Kind, Name} = Event, State) when Kind =:= peer_up; Kind =:= node_u
     pass_on(Event, update_token({up, binary_to_atom(Name, utf8)}, State));
 handle_event({member, Name, #{reachable := false}} = Event, State) ->
     pass_on(Event, update_token({unreachable, binary_to_atom(Name, utf8)}, State));
+handle_event({node_down, Name, Reason} = Event, #state{announced = Announced} = State) ->
+    Removed = barrel_p2p_service_announced:remove_node(Name, Reason, Announced),
+    pass_on(Event, set_announced(Removed, State));
 handle_event({member_gone, Name}, #state{gossip = Gossip} = State) ->
     Node = binary_to_atom(Name, utf8),
+    ok = barrel_p2p_services:forget_node(Node),
     Fate = barrel_p2p_voters:fate_of(Node, barrel_p2p_voter_token_events:unseen(State#state.token)),
     set_gossip(barrel_p2p_gossip:remove_member(Node, Fate, Gossip), State);
 handle_event(limit_reached, State) ->

@@ -17,6 +17,7 @@
 %%%   barrel_p2p_plumtree      sends broadcasts to subscribers
 %%%   barrel_p2p_registry      monitors local services and sends service events
 %%%   barrel_p2p_gossip        applies the events of the gossip node, in barrel_p2p_dispatcher
+%%%   barrel_p2p_service_inbox receives the services that other nodes announce
 %%%   barrel_p2p_dist_watch    stands in for the ticks of sleeping channels
 %%%   barrel_p2p_addresses     chooses the addresses that this node announces
 %%%   barrel_p2p_dist_global   ends sleeping channels together with awake ones
@@ -133,6 +134,7 @@ init([]) ->
         worker(barrel_p2p_plumtree),
         worker(barrel_p2p_registry),
         #{id => barrel_p2p_gossip, start => {barrel_p2p_dispatcher, start_link, []}},
+        worker(barrel_p2p_service_inbox),
         worker(barrel_p2p_dist_watch),
         worker(barrel_p2p_addresses),
         worker(barrel_p2p_dist_global),

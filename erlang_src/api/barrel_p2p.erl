@@ -553,13 +553,14 @@ update_service(Name, Meta) ->
 unregister_service(Name) ->
     barrel_p2p_registry:unregister_service(Name).
 
-%% @doc Returns all entries with this name: at most one per node, the local one first.
--spec lookup(Name :: term()) -> {ok, [service_entry()]} | {error, not_found | not_distributed}.
+%% @doc Returns all entries with this name: at most one per node, the local one first. Like the other
+%% lookups, it returns `too_large' or `too_deep' for a name that no registration accepts.
+-spec lookup(Name :: term()) -> {ok, [service_entry()]} | {error, not_found | too_large | too_deep | not_distributed}.
 lookup(Name) ->
     explain_absence(barrel_p2p_registry:lookup(Name)).
 
 %% @doc Returns the process that this node has registered under `Name'.
--spec lookup_local(Name :: term()) -> {ok, pid()} | {error, not_found}.
+-spec lookup_local(Name :: term()) -> {ok, pid()} | {error, not_found | too_large | too_deep}.
 lookup_local(Name) ->
     barrel_p2p_registry:lookup_local(Name).
 
@@ -573,7 +574,8 @@ list_services() ->
 %%
 %% Only during the first join of this node does it wait for an unknown name: until the name arrives or each
 %% contact has synced or failed, and at most until 2 seconds after that join began.
--spec whereis_service(Name :: term()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found | not_distributed}.
+-spec whereis_service(Name :: term()) ->
+    {ok, pid()} | {ok, node(), pid()} | {error, not_found | too_large | too_deep | not_distributed}.
 whereis_service(Name) ->
     whereis_service(Name, #{}).
 
@@ -590,7 +592,7 @@ whereis_service(Name) ->
 %%   at random unless `strategy' is given. Keys that this node has no tag for are ignored.</dd>
 %% </dl>
 -spec whereis_service(Name :: term(), or_list(whereis_options())) ->
-    {ok, pid()} | {ok, node(), pid()} | {error, not_found | not_distributed}.
+    {ok, pid()} | {ok, node(), pid()} | {error, not_found | too_large | too_deep | not_distributed}.
 whereis_service(Name, Options) ->
     Subject = {"barrel_p2p:whereis_service", [retries, strategy, prefer]},
     explain_absence(barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:warn_unknown(Subject, Options))).
@@ -631,7 +633,8 @@ unsubscribe_services(Pid) ->
     barrel_p2p_registry:unsubscribe(Pid).
 
 %% @doc Like `global:register_name/2', for `{via, barrel_p2p, Name}'. Returns `no' if this node sees
-%% a holder of the `via' name on any node, and on any error.
+%% a holder of the `via' name on any node, or if `Pid' is remote. Exits with `too_large', `too_deep', `full' or
+%% `not_listening', see {@link register_service/3}. The start of a `gen_server' then fails with that reason.
 %%
 %% This is not a lock: another node can hold the same name, for example after a netsplit. Subscribers then get a
 %% `service_conflict' event, and the older process keeps the name, unless the key `name_conflict' says otherwise.
@@ -639,7 +642,9 @@ unsubscribe_services(Pid) ->
 register_name(Name, Pid) ->
     case barrel_p2p_registry:register_name(Name, Pid) of
         ok -> yes;
-        {error, _} -> no
+        {error, Reason} when Reason =:= already_registered; Reason =:= not_local -> no;
+        %% OTP would report `no' as `{already_started, undefined}'
+        {error, Reason} -> exit(Reason)
     end.
 
 %% @doc Same as {@link unregister_service/1}, for `{via, barrel_p2p, Name}'.
@@ -702,7 +707,8 @@ map_remove(Name, Key) -> barrel_p2p_map:remove(Name, Key).
 %% @doc Reads a value from the copy on this node.
 %% See {@link barrel_p2p_map:get/2} for the error.
 -spec map_get(barrel_p2p_map:name(), barrel_p2p_map:key()) ->
-    {ok, barrel_p2p_map:value()} | not_found | {error, barrel_p2p_map:read_error() | {disk, Text :: binary()}}.
+    {ok, barrel_p2p_map:value()} | not_found
+    | {error, barrel_p2p_map:read_error() | too_large | too_deep | {disk, Text :: binary()}}.
 map_get(Name, Key) -> barrel_p2p_map:get(Name, Key).
 
 %% @doc Returns all keys of a map, unordered.
@@ -783,7 +789,7 @@ lead(Name, Options) -> barrel_p2p_leader:lead(Name, Options).
 resign(Name) -> barrel_p2p_leader:resign(Name).
 
 %% @doc Returns the leader of `Name' as this node sees it.
--spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed}.
+-spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader | not_distributed | too_large | too_deep}.
 leader(Name) -> barrel_p2p_leader:leader(Name).
 
 %% @doc Whether the candidate of this node leads `Name'.

@@ -7,7 +7,7 @@
 -module(barrel_p2p_ets).
 
 %% API
--export([lookup/2, get/3, select/2, select/3, size/1]).
+-export([lookup/2, member/2, get/3, select/2, select/3, size/1]).
 
 %% @doc Like `ets:lookup/2'.
 -spec lookup(ets:table(), Key :: term()) -> [tuple()].
@@ -16,6 +16,15 @@ lookup(Table, Key) ->
         ets:lookup(Table, Key)
     catch
         error:badarg -> []
+    end.
+
+%% @doc Like `ets:member/2'.
+-spec member(ets:table(), Key :: term()) -> boolean().
+member(Table, Key) ->
+    try
+        ets:member(Table, Key)
+    catch
+        error:badarg -> false
     end.
 
 %% @doc Returns the value of the row `{Key, Value}', or the default.

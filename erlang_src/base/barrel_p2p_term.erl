@@ -12,7 +12,7 @@
 -module(barrel_p2p_term).
 
 %% API
--export([encode/1, decode/1, is_affordable/1, is_larger/2, stats/0]).
+-export([encode/1, decode/1, decode_quietly/1, is_affordable/1, is_larger/2, stats/0]).
 %% Internal
 -export([create_counters/0]).
 %% Internal, exported for tests
@@ -50,6 +50,21 @@ decode(Bytes) ->
         {error, unsafe} -> decode_within_budget(Bytes);
         {error, Reason} -> refuse(Reason, Bytes);
         {ok, _} = Ok -> Ok
+    end.
+
+%% @doc Like {@link decode/1}, for a second copy of a term. A refusal is neither counted nor logged.
+-spec decode_quietly(binary()) -> {ok, term()} | error.
+decode_quietly(Bytes) ->
+    case decode_safe(Bytes) of
+        {ok, _} = Ok -> Ok;
+        {error, unsafe} -> decode_if_affordable(Bytes);
+        {error, _} -> error
+    end.
+
+decode_if_affordable(Bytes) ->
+    case is_affordable(Bytes) andalso decode_within_budget(Bytes) of
+        {ok, _} = Ok -> Ok;
+        _ -> error
     end.
 
 %% @doc Whether the encoding of a term is certainly longer than `Bytes'. The check is cheap because it does

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The changes that other nodes have announced ({@link barrel_p2p_pg_announcer}), and that
+%%% @doc The changes that other nodes have announced ({@link barrel_p2p_announcer}), and that
 %%% gossip has not brought yet. Runs in the scope's process; times are monotonic milliseconds.
 %%%
 %%% An announcement counts only if it is the next change of its node, so it never overtakes another
@@ -32,13 +32,6 @@
 }).
 
 -opaque announced() :: #announced{}.
-
-%% The broadcast tree repairs a lost batch within this time.
--define(ASK_MS, 1000).
-%% Longer than gossip is behind on a slow line.
--define(CONFIRM_MS, 30000).
-%% Bounds the memory while gossip is stuck and channels are not.
--define(MAX_UNCONFIRMED, 65536).
 
 %% @doc Returns the state without changes.
 -spec new() -> announced().
@@ -82,7 +75,7 @@ handle_down(Scope, Reason, #announced{scopes = Scopes} = Announced) ->
 -spec expire(Now :: integer(), Members :: [node()], announced()) -> {update(), announced()}.
 expire(Now, Members, Announced) ->
     IsEnded = fun({Node, _Id}, {_Verb, _Member, Since}) ->
-        Now - Since >= ?CONFIRM_MS orelse not lists:member(Node, Members)
+        barrel_p2p_announcer:is_expired(Now, Since) orelse not lists:member(Node, Members)
     end,
     undo(IsEnded, Announced).
 
@@ -90,8 +83,11 @@ expire(Now, Members, Announced) ->
 -spec questions(Now :: integer(), announced()) -> #{node() => question()}.
 questions(Now, #announced{unconfirmed = Unconfirmed}) ->
     Add = fun
-        (Key, {join, Member, Since}, Questions) when Now - Since >= ?ASK_MS ->
-            add_question(Key, Member, Questions);
+        (Key, {join, Member, Since}, Questions) ->
+            case barrel_p2p_announcer:is_overdue(Now, Since) of
+                true -> add_question(Key, Member, Questions);
+                false -> Questions
+            end;
         (_Key, _Change, Questions) ->
             Questions
     end,
@@ -121,7 +117,7 @@ monitor_scope(Scope, #announced{scopes = Scopes} = Announced) ->
 
 accept_change(Now, Node, {Number, Id, Member, Value}, {Due, Order, Announced}) ->
     #announced{unconfirmed = Unconfirmed} = Announced,
-    HasRoom = map_size(Unconfirmed) < ?MAX_UNCONFIRMED,
+    HasRoom = barrel_p2p_announcer:has_room(Unconfirmed),
     case HasRoom andalso barrel_p2p_pg_order:is_next(Node, Number, Id, Order) of
         true ->
             Update = {events, [{put, Node, Id, Value}]},

@@ -6,7 +6,7 @@
 %%% It monitors the local members, writes the scope's table, notifies monitors and delivers messages that other nodes
 %%% publish. Each membership is an internal entry ({@link barrel_p2p_entries}) in the space of the scope. A join takes
 %%% effect when the write queue has accepted its entries. A leave takes effect at once, and leaves a note for
-%%% {@link barrel_p2p_pg_order}. Both can also reach other nodes ahead of gossip ({@link barrel_p2p_pg_announcer}).
+%%% {@link barrel_p2p_pg_order}. Both can also reach other nodes ahead of gossip ({@link barrel_p2p_announcer}).
 %%%
 %%% The process runs under a supervisor of the user, so it can start before the application and outlive it. Without
 %%% the application it serves local members only, and publishes them when the application starts.
@@ -38,7 +38,7 @@
     joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}], Attempt :: first | last}},
     %% the entries that are leave notes, by the timer that removes them
     notes = #{} :: #{reference() => [id()]},
-    announcer :: barrel_p2p_pg_announcer:announcer(),
+    announcer :: barrel_p2p_announcer:announcer(),
     announced = barrel_p2p_pg_announced:new() :: barrel_p2p_pg_announced:announced(),
     %% runs while announcements of other nodes are unconfirmed
     announced_timer :: reference() | undefined,
@@ -71,8 +71,8 @@
 -define(FRAGMENT_MS, 30000).
 %% How often retained memberships are checked.
 -define(RETAINED_MS, 1000).
-%% How often unconfirmed announcements are checked.
--define(ANNOUNCED_MS, 500).
+%% The changes that are announced at once. One call can have many, which share a message.
+-define(ANNOUNCED_IN_ROW, 1000).
 %% Exits are handled this many at a time, in about a millisecond. Calls are answered between two batches.
 -define(EXIT_BATCH, 256).
 %% How often the process tries to subscribe while the application is not running.
@@ -142,7 +142,7 @@ init(Scope) ->
         table = Table,
         writer = barrel_p2p_pg_table:create(Table),
         counts = Counts,
-        announcer = barrel_p2p_pg_announcer:new(Table),
+        announcer = barrel_p2p_announcer:new(Table, ?ANNOUNCED_IN_ROW),
         remote = barrel_p2p_pg_remote:new(Hidden),
         hidden = Hidden
     },
@@ -357,7 +357,15 @@ new_leave({Id, Group, Pid}, State) ->
 announce(_Changes, #state{subscription = undefined} = State) ->
     State;
 announce(Changes, #state{announcer = Announcer} = State) ->
-    State#state{announcer = barrel_p2p_pg_announcer:announce(Changes, Announcer)}.
+    {Plan, Reserved} = barrel_p2p_announcer:reserve(barrel_p2p_time:now_ms(), length(Changes), Announcer),
+    case Plan of
+        announce -> barrel_p2p_announcer:send(lists:map(fun encode_change/1, Changes), Announcer);
+        omit -> ok
+    end,
+    State#state{announcer = Reserved}.
+
+encode_change({Number, Id, Member, Value}) ->
+    {Number, Id, Member, barrel_p2p_term:encode(Value)}.
 
 remove_notes(Timers, #state{notes = Notes} = State) ->
     Ids = lists:append(maps:values(maps:with(Timers, Notes))),
@@ -417,7 +425,7 @@ check_announced(#state{table = Name, announced = Announced} = State) ->
     Now = barrel_p2p_time:now_ms(),
     {Update, Rest} = barrel_p2p_pg_announced:expire(Now, barrel_p2p_directory:members(), Announced),
     Ask = fun(Node, Question) ->
-        erlang:send({Name, Node}, {which_ended, self(), Question}, [noconnect, nosuspend])
+        barrel_p2p_announcer:send_to(Name, Node, {which_ended, self(), Question})
     end,
     maps:foreach(Ask, barrel_p2p_pg_announced:questions(Now, Rest)),
     schedule_announced(undo_announced({Update, Rest}, State)).
@@ -426,9 +434,9 @@ undo_announced({Update, Announced}, #state{remote = Remote} = State) ->
     apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State#state{announced = Announced}).
 
 schedule_announced(#state{announced_timer = Timer, announced = Announced} = State) ->
-    case Timer =:= undefined andalso not barrel_p2p_pg_announced:is_empty(Announced) of
-        true -> State#state{announced_timer = erlang:start_timer(?ANNOUNCED_MS, self(), announced)};
-        false -> State
+    case barrel_p2p_pg_announced:is_empty(Announced) of
+        true -> State;
+        false -> State#state{announced_timer = barrel_p2p_announcer:schedule_check(Timer)}
     end.
 
 acknowledge(#state{unacknowledged = Subscription, backlog = Backlog} = State) ->

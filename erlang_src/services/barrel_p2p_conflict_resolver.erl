@@ -65,7 +65,8 @@ is_taken(Name) ->
             not barrel_p2p_lost_holders:is_lost(node(Pid)) andalso
             call(node(Pid), is_current, [Name, Holder], ?TAKEN_MS) =/= false
     end,
-    lists:any(Counts, barrel_p2p_services:holders(Name)).
+    ok = barrel_p2p_service_inbox:await_name(Name),
+    barrel_p2p_services:has_row(Name) andalso lists:any(Counts, barrel_p2p_services:holders(Name)).
 
 %% @doc Subscribes the caller to the broadcasts of resolvers. It must pass each `{barrel_p2p_entries, Update}' to
 %% {@link handle_update/2}. It needs no monitor if its supervisor restarts it with {@link barrel_p2p_entries}.

@@ -20,6 +20,8 @@
 %%%   and this server there notifies subscribers.</li>
 %%% </ol>
 %%%
+%%% In a full mesh, {@link barrel_p2p_service_announcer} also sends it over the channels before the reply.
+%%%
 %%% An unregistration travels the same way, and so does the exit note that replaces the entry when a
 %%% registered process exits. Remote processes are therefore not monitored.
 %%%
@@ -62,13 +64,15 @@
 -type event() :: barrel_p2p:service_event().
 -type filter() :: barrel_p2p:service_filter().
 -type options() :: barrel_p2p:whereis_options().
+-type absence() :: not_found | too_large | too_deep.
 
--type write() :: {name(), Key :: binary(), pid(), Meta :: map()}.
+-type write() :: {name(), Key :: binary(), pid(), Meta :: map(), barrel_p2p_service_announcer:plan()}.
 %% What changes the local services.
 -type change() :: {call, Request :: term(), gen_server:from()} | {exit, pid(), Reason :: term()} | {expire, name(), reference()} | republish.
 
 -record(state, {
     owners :: barrel_p2p_service_owners:owners(),
+    announcer :: barrel_p2p_service_announcer:announcer(),
     %% the exit notes in the log, with the timer that removes each
     exit_notes = #{} :: #{name() => reference()},
     %% the write that waits for its result, and the changes that wait for it
@@ -156,48 +160,64 @@ unregister_service(Name) ->
     gen_server:call(?MODULE, {unregister, barrel_p2p_canonical:normalize(Name)}, infinity).
 
 %% @doc Returns all entries with this name, the local one first.
--spec lookup(name()) -> {ok, [entry()]} | {error, not_found}.
+-spec lookup(name()) -> {ok, [entry()]} | {error, absence()}.
 lookup(Name) ->
-    case barrel_p2p_services:entries(Name) of
+    case barrel_p2p_service_inbox:read(fun barrel_p2p_services:entries/1, Name) of
         [] ->
-            {error, not_found};
+            explain_absence(Name);
         Entries ->
             {ok, [#service_entry{name = Name, pid = Pid, node = node(Pid), meta = Meta} || {Pid, Meta} <- Entries]}
     end.
 
 %% @doc Returns the local process with this name.
--spec lookup_local(name()) -> {ok, pid()} | {error, not_found}.
+-spec lookup_local(name()) -> {ok, pid()} | {error, absence()}.
 lookup_local(Name) ->
     case barrel_p2p_services:pids(Name) of
         [Pid | _] when node(Pid) =:= node() -> {ok, Pid};
-        _ -> {error, not_found}
+        _ -> explain_absence(Name)
     end.
 
 -spec list_services() -> [name()].
 list_services() ->
+    ok = barrel_p2p_service_inbox:flush(),
     barrel_p2p_services:names().
 
 %% @doc Returns one process with this name, and its node if it is remote. Waits for an unknown name
 %% up to 500 ms per retry or, without `retries', for {@link barrel_p2p_lifecycle:first_join_ms/0}.
--spec whereis_service(name(), options()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
+-spec whereis_service(name(), options()) -> {ok, pid()} | {ok, node(), pid()} | {error, absence()}.
 whereis_service(Name, Options) ->
     Wait = retry_timeout(maps:get(retries, Options, 0)),
     Preferred = preferred_tags(Options),
-    case barrel_p2p_services:pids(Name) of
-        [] when Wait > 0 ->
-            ok = gen_server:call(?MODULE, {await, barrel_p2p_canonical:normalize(Name), Wait}, infinity),
-            whereis_service(Name, Options#{retries => 0});
-        [] when not is_map_key(retries, Options) ->
-            ok = await_first_join(Name, barrel_p2p_lifecycle:first_join_ms()),
-            %% also without a wait, because the join may have ended since the first read
-            whereis_service(Name, Options#{retries => 0});
+    case read_pids(Name) of
         [] ->
-            {error, not_found};
+            case explain_absence(Name) of
+                {error, not_found} -> await_service(Name, Wait, Options);
+                Refusal -> Refusal
+            end;
         Pids ->
             case choose_preferred(Preferred, Options, Pids) of
                 Pid when node(Pid) =:= node() -> {ok, Pid};
                 Pid -> {ok, node(Pid), Pid}
             end
+    end.
+
+await_service(Name, Wait, Options) when Wait > 0 ->
+    ok = gen_server:call(?MODULE, {await, barrel_p2p_canonical:normalize(Name), Wait}, infinity),
+    whereis_service(Name, Options#{retries => 0});
+await_service(_Name, _Wait, #{retries := _}) ->
+    {error, not_found};
+await_service(Name, _Wait, Options) ->
+    ok = await_first_join(Name, barrel_p2p_lifecycle:first_join_ms()),
+    %% also without a wait, because the join may have ended since the first read
+    whereis_service(Name, Options#{retries => 0}).
+
+read_pids(Name) ->
+    barrel_p2p_service_inbox:read(fun barrel_p2p_services:pids/1, Name).
+
+explain_absence(Name) ->
+    case barrel_p2p_canonical:check_key(Name, ?MAX_BYTES) of
+        ok -> {error, not_found};
+        {error, _} = Refusal -> Refusal
     end.
 
 await_first_join(_Name, 0) ->
@@ -233,7 +253,7 @@ retry_timeout(Retries) when is_integer(Retries), Retries >= 0 ->
 %% reason it skips the processes of a {@link barrel_p2p_lost_holders. lost} node.
 -spec whereis_name(name()) -> pid() | undefined.
 whereis_name(Name) ->
-    choose_reachable(skip_dead_local(barrel_p2p_services:pids(Name))).
+    choose_reachable(skip_dead_local(read_pids(Name))).
 
 choose_reachable([]) ->
     undefined;
@@ -342,6 +362,7 @@ init([]) ->
     _ = process_flag(message_queue_data, off_heap),
     State = #state{
         owners = barrel_p2p_service_owners:new(),
+        announcer = barrel_p2p_service_announcer:new(),
         watchers = barrel_p2p_service_watchers:restore(),
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
         withdrawn = barrel_p2p_lifecycle:is_draining()
@@ -476,16 +497,16 @@ apply_change(republish, #state{withdrawn = Withdrawn} = State) ->
 
 apply_call({register, Name, Key, Pid, Meta}, From, State) ->
     case [{Holder, is_process_alive(Holder)} || Holder <- barrel_p2p_services:own_pids(Name)] of
-        [] -> offer({Name, Key, Pid, new_meta(Name, Meta)}, From, State);
+        [] -> offer_registration({Name, Key, Pid, Meta}, From, State);
         [{_, true}] -> reply(From, {error, already_registered}, State);
         %% the holder has exited, but that has not been handled yet
         [{Holder, false}] ->
             Freed = handle_owner_exit(Holder, noproc, State),
-            offer({Name, Key, Pid, new_meta(Name, Meta)}, From, Freed)
+            offer_registration({Name, Key, Pid, Meta}, From, Freed)
     end;
 apply_call({update, Name, Key, Meta}, From, State) ->
     case barrel_p2p_services:own_pids(Name) of
-        [Pid] -> offer({Name, Key, Pid, keep_via(Name, Meta)}, From, State);
+        [Pid] -> offer({Name, Key, Pid, barrel_p2p_services:keep_mark(Name, Meta), omit}, From, State);
         [] -> reply(From, {error, not_found}, State)
     end;
 apply_call({unregister, Name}, From, State) ->
@@ -536,29 +557,21 @@ maybe_kill_later(Pid) ->
             ok
     end.
 
-new_meta(Name, via) ->
-    Known = barrel_p2p_services:holders(Name),
-    Time = barrel_p2p_conflict_rule:registration_time(barrel_p2p_clock:now(microsecond), Known),
-    barrel_p2p_services:mark_via(#{}, Time);
-new_meta(_Name, Meta) ->
-    Meta.
-
-keep_via(Name, Meta) ->
-    case barrel_p2p_services:own_holder(Name) of
-        {ok, {Time, _Pid}} -> barrel_p2p_services:mark_via(Meta, Time);
-        error -> Meta
-    end.
-
 add_name(Name, Pid, #state{owners = Owners} = State) ->
     State#state{owners = barrel_p2p_service_owners:add(Name, Pid, Owners)}.
 
 remove_name(Name, Pid, #state{owners = Owners} = State) ->
     State#state{owners = barrel_p2p_service_owners:remove(Name, Pid, Owners)}.
 
-delete_row(Change, #state{conflicts = Conflicts} = State) ->
+delete_row(Change, #state{conflicts = Conflicts, announcer = Announcer} = State) ->
     Name = element(2, Change),
+    Announced = barrel_p2p_service_announcer:announce_end(Name, to_end(Change), Announcer),
     ok = barrel_p2p_services:remove_own(Name),
-    notify_change(Change, State#state{conflicts = barrel_p2p_conflicts:remove(Name, Conflicts)}).
+    Rest = barrel_p2p_conflicts:remove(Name, Conflicts),
+    notify_change(Change, State#state{conflicts = Rest, announcer = Announced}).
+
+to_end({service_unregistered, _Name, _Node}) -> unregistered;
+to_end({service_down, _Name, _Node, Reason}) -> {exited, Reason}.
 
 %% Replaces each registration of an exited process with an exit note.
 handle_owner_exit(Pid, Reason, #state{owners = Owners} = State) ->
@@ -578,10 +591,14 @@ note_exit(Name, _Reason, State) ->
 %%% Writing
 %%%===================================================================
 
+offer_registration({Name, Key, Pid, Meta}, From, #state{announcer = Announcer} = State) ->
+    {Plan, Stamped, Reserved} = barrel_p2p_service_announcer:stamp(Name, Meta, Announcer),
+    offer({Name, Key, Pid, Stamped, Plan}, From, State#state{announcer = Reserved}).
+
 %% While services are withdrawn, they exist only in the local table.
 offer(Write, From, #state{withdrawn = true} = State) ->
     insert_row(Write, From, State);
-offer({_Name, Key, Pid, Meta} = Write, From, State) ->
+offer({_Name, Key, Pid, Meta, _Plan} = Write, From, State) ->
     case barrel_p2p_entries:offer_service(Key, barrel_p2p_services:entry(Pid, Meta)) of
         ok -> insert_row(Write, From, State);
         wait -> State#state{pending = {Write, From}}
@@ -601,14 +618,21 @@ finish_pending(Error, #state{pending = {_, From}, failing_since = Known} = State
             reply(From, Error, State#state{pending = undefined})
     end.
 
-insert_row({Name, _Key, Pid, Meta}, From, #state{exit_notes = Notes} = State) ->
+insert_row({Name, _Key, Pid, Meta, _Plan} = Write, From, #state{exit_notes = Notes} = State) ->
     Written = State#state{exit_notes = maps:remove(Name, Notes), failing_since = undefined},
     case barrel_p2p_services:insert_own(Name, Pid, Meta) of
         [{service_registered, _, _} = Event] ->
+            %% first, so that it precedes the next message of the caller and of a subscriber
+            ok = maybe_announce(Write, State),
             reply(From, ok, notify_change(Event, add_name(Name, Pid, Written)));
         Updates ->
             reply(From, ok, lists:foldl(fun notify_change/2, Written, Updates))
     end.
+
+maybe_announce({_Name, Key, Pid, Meta, announce}, #state{withdrawn = false, announcer = Announcer}) ->
+    barrel_p2p_service_announcer:announce_registration(Key, Pid, Meta, Announcer);
+maybe_announce(_Write, _State) ->
+    ok.
 
 publish_all() ->
     Own = barrel_p2p_services:own(),

@@ -11,7 +11,7 @@
 %%% An entry belongs to the node of its process.
 %%%
 %%% Other tables hold the hidden entries ({@link barrel_p2p_hidden}), count the refused ones, and list the
-%%% <em>stale</em> ones, which the gossip node has not yet confirmed after a reset ({@link mark_stale/0}).
+%%% <em>stale</em> ones, which the gossip node has not yet confirmed after a reset.
 %%% Stale entries stay visible until `services_complete'.
 %%%
 %%% Names in rows and changes are in normal form ({@link barrel_p2p_canonical}), so a name is found whichever
@@ -21,22 +21,26 @@
 %%% that other nodes can distinguish an exit from an unregistration.
 %%%
 %%% The entry of a `via' name has its registration time in the metadata, under a reserved key. The rows
-%%% keep the key, and {@link entries/1} omits it.
+%%% keep the key, and {@link entries/1} omits it. That time is the <em>stamp</em> of the registration, which
+%%% orders it among the announcements of its node. Another service has a stamp only if
+%%% {@link barrel_p2p_service_announcer} needs one. That is stored as a negative number, which is no registration time.
 -module(barrel_p2p_services).
 
 %% Reading
 -export([pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, own_pids/1, stats/0]).
--export([own_holder/1, contested_holder/1]).
+-export([own_holder/1, contested_holder/1, has_row/1, find_stamp/2, find_value/2, last_ended_stamp/1]).
 %% Writing
--export([apply_event/1, mark_stale/0, insert_own/3, remove_own/1, retry_hidden/0]).
+-export([apply_event/1, insert_own/3, remove_own/1, retry_hidden/0, forget_node/1]).
 %% Encoding
--export([entry/2, exit_note/1, mark_via/2, is_marked_via/1]).
+-export([entry/2, exit_note/1, mark_via/2, mark_service/2, keep_mark/2, is_marked_via/1, stamp/1]).
 %% Internal
 -export([create_tables/0]).
 
--export_type([change/0, name/0]).
+-export_type([change/0, name/0, stamp/0]).
 
 -type name() :: term().
+%% Microseconds since 1970.
+-type stamp() :: non_neg_integer().
 -type change() ::
     {service_registered, name(), node()}
     | {service_unregistered, name(), node()}
@@ -55,6 +59,8 @@
 -define(REFUSED, barrel_p2p_services_refused).
 %% {{Node, Name}}
 -define(STALE, barrel_p2p_services_stale).
+%% {Node, Stamp, Since}: the highest stamp among the ended registrations of a node, and its monotonic millisecond
+-define(ENDED, barrel_p2p_services_ended).
 %% The first element of an exit note. A registration has a pid there.
 -define(EXIT_NOTE_TAG, down).
 %% The reserved key of the metadata. It is a binary, so it needs no atom on a node that does not know it.
@@ -105,7 +111,7 @@ holders(Name) ->
 -spec own_holder(name()) -> {ok, barrel_p2p_conflict_rule:holder()} | error.
 own_holder(Name) ->
     case ets:lookup(?SERVICES, Name) of
-        [{_, [Pid], [#{?VIA_KEY := Time}], _, _}] -> {ok, {Time, Pid}};
+        [{_, [Pid], [#{?VIA_KEY := Time}], _, _}] when Time >= 0 -> {ok, {Time, Pid}};
         _ -> error
     end.
 
@@ -118,6 +124,47 @@ contested_holder(Name) ->
         _ -> error
     catch
         error:badarg -> error
+    end.
+
+%% @doc Whether a name in normal form may have processes.
+-spec has_row(name()) -> boolean().
+has_row(Name) ->
+    barrel_p2p_ets:member(?SERVICES, Name).
+
+%% @doc Returns the stamp of a node's registration of a name in normal form.
+-spec find_stamp(name(), node()) -> {ok, stamp()} | error.
+find_stamp(Name, Node) ->
+    case find_entry(Name, Node) of
+        {_Pid, Meta} -> stamp(Meta);
+        none -> error
+    end.
+
+%% @doc Returns that registration as {@link entry/2} encodes it.
+-spec find_value(name(), node()) -> binary() | none.
+find_value(Name, Node) ->
+    case find_entry(Name, Node) of
+        {Pid, Meta} -> entry(Pid, Meta);
+        none -> none
+    end.
+
+find_entry(Name, Node) ->
+    {Pids, Metas} = row(Name),
+    {Entry, _, _} = split_entries(Node, Pids, Metas),
+    Entry.
+
+%% @doc Returns the highest stamp among the registrations of another node that have ended here, or 0. It
+%% expires like an announcement, because the clock of that node may have been set back.
+-spec last_ended_stamp(node()) -> stamp().
+last_ended_stamp(Node) ->
+    case ets:lookup(?ENDED, Node) of
+        [{_, Stamp, Since}] -> unless_expired(Stamp, Since);
+        [] -> 0
+    end.
+
+unless_expired(Stamp, Since) ->
+    case barrel_p2p_announcer:is_expired(barrel_p2p_time:now_ms(), Since) of
+        true -> 0;
+        false -> Stamp
     end.
 
 %% @doc Returns all names, sorted.
@@ -189,9 +236,8 @@ apply_event(services_complete) ->
     true = ets:delete_all_objects(?STALE),
     lists:append([remove(Name, Node, {service_down, Name, Node, noconnection}) || {{Node, Name}} <- Stale]).
 
-%% @doc Marks the entries of other nodes as stale. Those that are not reported again before `services_complete' are
+%% Marks the entries of other nodes as stale. Those that are not reported again before `services_complete' are
 %% then removed.
--spec mark_stale() -> ok.
 mark_stale() ->
     ok = barrel_p2p_hidden:remove_matching(?HIDDEN, '_'),
     true = ets:delete_all_objects(?REFUSED),
@@ -211,6 +257,12 @@ insert_own(Name, Pid, Meta) ->
 -spec remove_own(name()) -> ok.
 remove_own(Name) ->
     store(?OWN, Name, [], []).
+
+%% @doc Forgets the stamp of a former member.
+-spec forget_node(node()) -> ok.
+forget_node(Node) ->
+    true = ets:delete(?ENDED, Node),
+    ok.
 
 %% @doc Makes the hidden entries visible that now fit the atom budget.
 -spec retry_hidden() -> [change()].
@@ -306,8 +358,29 @@ put(Side, Name, Node, Pid, Meta) ->
             [];
         {Old, Others, OtherMetas} ->
             ok = store(Side, Name, [Pid | Others], [Meta | OtherMetas]),
+            ok = note_replaced(Side, Node, Old, Meta),
             put_changes(Old, Name, Node, Pid)
     end.
+
+note_replaced(?OTHERS, Node, {_Pid, OldMeta}, Meta) ->
+    case stamp(OldMeta) =:= stamp(Meta) of
+        true -> ok;
+        false -> note_ended(Node, OldMeta)
+    end;
+note_replaced(_Side, _Node, _Old, _Meta) ->
+    ok.
+
+note_ended(Node, Meta) ->
+    case stamp(Meta) of
+        {ok, Stamp} -> raise_ended(Node, Stamp, last_ended_stamp(Node));
+        error -> ok
+    end.
+
+raise_ended(Node, Stamp, Last) when Stamp > Last ->
+    true = ets:insert(?ENDED, {Node, Stamp, barrel_p2p_time:now_ms()}),
+    ok;
+raise_ended(_Node, _Stamp, _Last) ->
+    ok.
 
 put_changes(none, Name, Node, _Pid) ->
     [{service_registered, Name, Node}];
@@ -321,8 +394,9 @@ remove(Name, Node, Change) ->
     case take_entry(?OTHERS, Name, Node) of
         {none, _, _} ->
             [];
-        {_, Others, OtherMetas} ->
+        {{_Pid, Meta}, Others, OtherMetas} ->
             ok = store(?OTHERS, Name, Others, OtherMetas),
+            ok = note_ended(Node, Meta),
             [Change]
     end.
 
@@ -377,6 +451,24 @@ entry(Pid, Meta) ->
 mark_via(Meta, Time) ->
     Meta#{?VIA_KEY => Time}.
 
+%% @doc Returns the metadata to publish for another service with a stamp.
+-spec mark_service(map(), stamp()) -> map().
+mark_service(Meta, Stamp) ->
+    Meta#{?VIA_KEY => -Stamp}.
+
+%% @doc Returns new metadata for a local service, with the stamp of its registration.
+-spec keep_mark(name(), map()) -> map().
+keep_mark(Name, Meta) ->
+    case find_entry(Name, node()) of
+        {_Pid, #{?VIA_KEY := Mark}} -> Meta#{?VIA_KEY => Mark};
+        _ -> Meta
+    end.
+
+%% @doc Returns the stamp in published metadata.
+-spec stamp(map()) -> {ok, stamp()} | error.
+stamp(#{?VIA_KEY := Mark}) when is_integer(Mark) -> {ok, abs(Mark)};
+stamp(#{}) -> error.
+
 %% @doc Whether the metadata has the key that {@link mark_via/2} adds.
 -spec is_marked_via(map()) -> boolean().
 is_marked_via(Meta) ->
@@ -397,7 +489,7 @@ exit_note(_) ->
 create_tables() ->
     _ = [
         ets:new(Table, [named_table, public, {read_concurrency, Table =:= ?SERVICES}])
-     || Table <- [?SERVICES, ?REFUSED, ?STALE], ets:whereis(Table) =:= undefined
+     || Table <- [?SERVICES, ?REFUSED, ?STALE, ?ENDED], ets:whereis(Table) =:= undefined
     ],
     _ = ets:whereis(?HIDDEN) =:= undefined andalso barrel_p2p_hidden:new(?HIDDEN),
     ok.

@@ -35,6 +35,7 @@ table() ->
         {barrel_p2p_conflict_resolver, evict, 3},
         {barrel_p2p_conflict_resolver, is_current, 2},
         {barrel_p2p_registry, notify_changes, 1},
+        {name, barrel_p2p_service_inbox},
         {name_prefix, "barrel_p2p_pg:"},
         {barrel_p2p_map, remove, 2},
         {barrel_p2p_map_mark, await, 3},

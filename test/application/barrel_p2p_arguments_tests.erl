@@ -16,6 +16,9 @@ arguments_test_() ->
         fun a_contact_may_be_a_text/0,
         fun keys_and_names_may_nest_128_maps/0,
         fun a_stored_deeper_key_is_read_and_removed/0,
+        fun a_read_names_the_limit_that_its_key_exceeds/0,
+        fun no_read_encodes_a_key_that_is_too_deep/0,
+        fun the_start_of_a_via_name_fails_with_the_limit/0,
         fun similar_names_have_distinct_series/0
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{timeout, 60, {spawn, Test}} || Test <- Tests]}.
@@ -99,6 +102,59 @@ a_stored_deeper_key_is_read_and_removed() ->
     ?assertEqual({ok, old}, barrel_p2p:map_get(m, Key)),
     ?assertEqual(ok, barrel_p2p:map_remove(m, Key)),
     ?assertEqual([], barrel_p2p:map_keys(m)).
+
+a_read_names_the_limit_that_its_key_exceeds() ->
+    {ok, _} = barrel_p2p:new_map(m),
+    Reads = [
+        fun barrel_p2p:lookup/1,
+        fun barrel_p2p:lookup_local/1,
+        fun barrel_p2p:whereis_service/1,
+        fun(Key) -> barrel_p2p:whereis_service(Key, #{retries => 1000}) end,
+        fun(Key) -> barrel_p2p:map_get(m, Key) end,
+        fun(Key) -> barrel_p2p:map_remove(m, Key) end,
+        fun barrel_p2p:leader/1
+    ],
+    [?assertEqual({error, Limit}, Read(Key)) || {Limit, Key} <- refused_keys(), Read <- Reads],
+    Deep = nest(129, fun(Inner) -> #{Inner => 1} end),
+    ?assertEqual({error, too_deep}, barrel_p2p_reminder:get(Deep)),
+    ?assertExit({too_deep, _}, barrel_p2p_entity:call(carts, Deep, items)),
+    ?assertExit({too_deep, _}, barrel_p2p_entity:whereis(carts, Deep)),
+    Largest = <<0:(61440 - 6)/unit:8>>,
+    ?assertEqual({error, not_found}, barrel_p2p:lookup(Largest)),
+    ?assertEqual(not_found, barrel_p2p:map_get(m, Largest)).
+
+no_read_encodes_a_key_that_is_too_deep() ->
+    {ok, _} = barrel_p2p:new_map(m),
+    {ok, _} = barrel_p2p_pg:start_link(),
+    Reads = [
+        fun barrel_p2p:lookup/1,
+        fun barrel_p2p:whereis_service/1,
+        fun barrel_p2p:whereis_name/1,
+        fun barrel_p2p:unregister_service/1,
+        fun(Key) -> barrel_p2p:subscribe_services(self(), {name, Key}) end,
+        fun(Key) -> barrel_p2p:map_get(m, Key) end,
+        fun barrel_p2p_pg:get_members/1,
+        fun barrel_p2p:is_leader/1,
+        fun barrel_p2p_reminder:get/1,
+        fun barrel_p2p_reminder:cancel/1,
+        fun(Key) -> barrel_p2p_reminder:ack(Key, 1) end,
+        fun(Key) -> catch barrel_p2p_entity:whereis(carts, Key) end
+    ],
+    Key = nest(5000, fun(Inner) -> #{k => Inner} end),
+    Encoders = [{barrel_p2p_term, encode, 1}],
+    [?assertMatch({_, []}, test_calls:during(fun() -> Read(Key) end, Encoders)) || Read <- Reads],
+    gen_server:stop(barrel_p2p_pg_scope:name(pg)).
+
+the_start_of_a_via_name_fails_with_the_limit() ->
+    [?assertEqual({error, Limit}, gen_event:start({via, barrel_p2p, Key})) || {Limit, Key} <- refused_keys()].
+
+refused_keys() ->
+    [
+        {too_large, <<0:70000/unit:8>>},
+        {too_large, nest(30000, fun(Inner) -> #{k => Inner} end)},
+        {too_deep, nest(129, fun(Inner) -> #{Inner => -0.0} end)},
+        {too_deep, nest(2000, fun(Inner) -> #{k => Inner} end)}
+    ].
 
 similar_names_have_distinct_series() ->
     Names = ['a\e', 'a\\e', 'a\\\e', 'a\\\\e', 'a\n', 'a\\n', 'a\x{1}', 'a\\x{1}'],

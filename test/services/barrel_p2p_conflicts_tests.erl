@@ -91,7 +91,7 @@ the_reserved_key_is_refused() ->
 a_via_name_may_be_as_large_as_any_other() ->
     Max = binary:copy(<<0>>, 61440 - 6 - 6),
     ?assertEqual(yes, barrel_p2p:register_name(Max, self())),
-    ?assertEqual(no, barrel_p2p:register_name(<<Max/binary, 0>>, self())).
+    ?assertExit(too_large, barrel_p2p:register_name(<<Max/binary, 0>>, self())).
 
 a_registration_is_younger_than_a_visible_one_from_the_future() ->
     InAnHour = os:system_time(microsecond) + 3600000000,

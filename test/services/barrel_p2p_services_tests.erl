@@ -174,7 +174,7 @@ a_reset_reports_only_differences() ->
 local_services_need_no_confirmation_by_other_nodes() ->
     _ = barrel_p2p_services:insert_own(name, self(), #{}),
     _ = up(?A, name, pid(?A, 1), #{}),
-    ok = barrel_p2p_services:mark_stale(),
+    [] = apply_event(services_reset),
     ?assertEqual([{service_down, name, a@there, noconnection}], apply_event(services_complete)),
     %% events with the name of this node are of an earlier key
     Own = atom_to_binary(node(), utf8),
@@ -247,7 +247,8 @@ stop(ok) ->
     ok = application:unset_env(barrel_p2p, max_remote_atoms),
     _ = [
         ets:delete(Table)
-     || Table <- [barrel_p2p_services, barrel_p2p_services_hidden, barrel_p2p_services_refused, barrel_p2p_services_stale]
+     || Table <- [barrel_p2p_services, barrel_p2p_services_hidden, barrel_p2p_services_refused, barrel_p2p_services_stale,
+            barrel_p2p_services_ended]
     ],
     ok.
 

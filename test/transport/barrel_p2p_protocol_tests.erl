@@ -6,11 +6,11 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-%% The command `rpc', the wrappers of `erpc', and the scopes of groups, whose names have a prefix.
+%% The command `rpc', the wrappers of `erpc', the announcer, and the scopes of groups, whose names
+%% have a prefix.
 -define(COMPUTED, [
     barrel_p2p_admin_nodes,
-    barrel_p2p_pg_announcer,
-    barrel_p2p_pg_scope,
+    barrel_p2p_announcer,
     barrel_p2p_pg_window,
     barrel_p2p_remote
 ]).
