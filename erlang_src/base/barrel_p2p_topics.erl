@@ -12,7 +12,7 @@
 -module(barrel_p2p_topics).
 
 %% API
--export([restore/1, add/3, remove/2, list/1, has_subscribers/2, send/3]).
+-export([restore/1, add/3, remove/2, list/1, is_empty/1, has_subscribers/2, send/3]).
 
 -export_type([topics/0]).
 
@@ -90,6 +90,11 @@ remove_row({{_Name, Pid, Id} = Key, Topic}, #topics{ids = Ids, receivers = Recei
 -spec list(topics()) -> [Topic :: term()].
 list(#topics{ids = Ids}) ->
     [Topic || {Topic, _Id} <- ets:tab2list(Ids)].
+
+%% @doc Whether no process has a subscription.
+-spec is_empty(topics()) -> boolean().
+is_empty(#topics{ids = Ids}) ->
+    ets:info(Ids, size) =:= 0.
 
 %% @doc Whether a topic has subscribers.
 -spec has_subscribers(Topic :: term(), topics()) -> boolean().

@@ -58,7 +58,13 @@ remove(Pid, #watchers{filters = Filters, patterns = Patterns} = Watchers) ->
 
 %% @doc Sends an event once to each process that has a filter for its name.
 -spec notify(barrel_p2p:service_event(), watchers()) -> ok.
-notify(Event, #watchers{filters = Filters, patterns = Patterns}) ->
+notify(Event, #watchers{filters = Filters} = Watchers) ->
+    case barrel_p2p_topics:is_empty(Filters) of
+        true -> ok;
+        false -> send_event(Event, Watchers)
+    end.
+
+send_event(Event, #watchers{filters = Filters, patterns = Patterns}) ->
     Name = element(2, Event),
     Matching = [{match, Pattern} || Pattern <- barrel_p2p_service_patterns:find(Name, Patterns)],
     barrel_p2p_topics:send({barrel_p2p_service_event, Event}, [all, {name, Name} | Matching], Filters).
