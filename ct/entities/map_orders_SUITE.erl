@@ -18,7 +18,7 @@
 %% Cases
 -export([no_order_loses_a_state/1, no_order_loses_a_merging_state/1]).
 -export([sides_that_continue_one_version_keep_all_updates/1, earlier_steps_do_not_delay_the_sweep_of_a_changed_key/1]).
--export([sides_with_equal_states_list_their_updates/1]).
+-export([sides_with_equal_states_list_their_updates/1, a_key_does_not_look_new_in_half_a_reset/1]).
 -export([a_sweep_that_stops_in_its_wait_leaves_no_receipt_without_a_version/1]).
 %% The entity
 -export([init/2, handle_call/3, merge/3]).
@@ -51,6 +51,7 @@ all() ->
         no_order_loses_a_merging_state,
         sides_that_continue_one_version_keep_all_updates,
         sides_with_equal_states_list_their_updates,
+        a_key_does_not_look_new_in_half_a_reset,
         earlier_steps_do_not_delay_the_sweep_of_a_changed_key,
         a_sweep_that_stops_in_its_wait_leaves_no_receipt_without_a_version
     ].
@@ -69,6 +70,11 @@ sides_with_equal_states_list_their_updates(Config) ->
     Node = start_node(Config),
     Results = cluster:call(Node, erlang, apply, [fun reach_equal_states/0, []], infinity),
     ?assertEqual([{[tea], [{state, {[tea], 0}}]}, {[milk], [{state, {[], 0}}]}], Results).
+
+a_key_does_not_look_new_in_half_a_reset(Config) ->
+    Node = start_node(Config),
+    Results = cluster:call(Node, erlang, apply, [fun read_in_half_a_reset/0, []], infinity),
+    ?assertMatch({incomplete, {ok, [_, _]}}, Results).
 
 earlier_steps_do_not_delay_the_sweep_of_a_changed_key(Config) ->
     Node = start_node(Config),
@@ -158,6 +164,21 @@ reach_equal_states() ->
     Results = lists:map(Describe, [1, 3]),
     ok = check_end(Healed),
     Results.
+
+%% The reset drops the old version of a key, and a cut keeps its successor away. Returns what a read
+%% gets then, and after the heal.
+read_in_half_a_reset() ->
+    Created = create(1, start_replicas(test_entity, [a, b, c])),
+    ok = map_network:set_sides([[a, b], [c]]),
+    Added = step(add, a, 1, Created),
+    ok = map_network:reset(a, c, 1.0),
+    Read = fun() -> request(c, 1, fun read/2, Added) end,
+    Interrupted = Read(),
+    ok = map_network:set_sides([[a, b, c]]),
+    ok = map_network:sync(c),
+    Healed = Read(),
+    ok = check_end(heal(Added)),
+    {Interrupted, Healed}.
 
 %% The sweeper cannot have a key rewritten while it starts. Ten such steps would reach the longest backoff.
 change_a_starting_key() ->
