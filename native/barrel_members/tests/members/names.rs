@@ -235,7 +235,10 @@ fn a_member_is_forgotten_when_it_is_unreachable_and_not_before() {
     assert_eq!(node.status(1), None);
     // The member was only partitioned, and returns with a new incarnation.
     node.up(1);
-    assert_eq!(node.outputs(), [direct_claim(claim(1, MAX_REFUTATION_SEQ - 1, Status::Left))]);
+    assert_eq!(
+        node.outputs(),
+        [direct_claim(claim(1, MAX_REFUTATION_SEQ - 1, Status::Left))]
+    );
     assert_eq!(
         node.members.handle_record(node.now, 1, summary("n1", 2, 1)),
         Ok(())
