@@ -12,6 +12,7 @@
 %% Cases
 -export([
     jobs_get_their_majority_back_from_each_remedy/1,
+    a_confirmation_waits_for_the_roster_entry_of_a_new_voter/1,
     a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning/1,
     a_missing_voter_outside_the_directory_is_shown_and_can_be_forgotten/1,
     too_few_members_for_the_first_voters_can_forget_the_others/1,
@@ -32,6 +33,7 @@ suite() ->
 all() ->
     [
         jobs_get_their_majority_back_from_each_remedy,
+        a_confirmation_waits_for_the_roster_entry_of_a_new_voter,
         a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning,
         a_missing_voter_outside_the_directory_is_shown_and_can_be_forgotten,
         too_few_members_for_the_first_voters_can_forget_the_others,
@@ -76,6 +78,25 @@ jobs_get_their_majority_back_from_each_remedy(Config) ->
     forget_unreachable(A),
     await_voters(A, [A, E]),
     ?assertMatch({ok, _}, call(A, barrel_p2p_job_quorum, confirm, [majority])).
+
+a_confirmation_waits_for_the_roster_entry_of_a_new_voter(Config) ->
+    [A] = start_cluster(1, [], Config),
+    start_child(A, barrel_p2p_queue:child_spec(#{queue => reports, run => {?MODULE, run}, quorum => majority})),
+    await_voters(A, [A]),
+    ok = call(A, sys, suspend, [barrel_p2p_voter_roster]),
+    B = add_node(),
+    await_voters(A, [A, B]),
+    ConfirmAndResume = fun() ->
+        Test = self(),
+        Pid = spawn(fun() -> Test ! {confirmed, barrel_p2p_job_quorum:confirm(majority)} end),
+        IsWaiting = fun() -> lists:member(process_info(Pid, status), [{status, waiting}, undefined]) end,
+        true = cluster:poll(IsWaiting, ?WAIT_MS, 1),
+        ok = sys:resume(barrel_p2p_voter_roster),
+        receive
+            {confirmed, Result} -> Result
+        end
+    end,
+    ?assertMatch({ok, _}, call(A, erlang, apply, [ConfirmAndResume, []])).
 
 a_voter_that_was_replaced_behind_a_netsplit_stays_a_warning(Config) ->
     [A, B, C] = start_cluster(3, [], Config),

@@ -120,6 +120,12 @@ read_needed(Option) ->
         false -> none
     end.
 
+%% A new voter can be reachable before this node has its roster entry or its replica of the map.
+collect(_Alias, 0, _Deadline, #tally{quorum = {majority, _Value, _Least}, after_failure = done}) ->
+    case has_spare_voters() of
+        true -> {again, {error, no_quorum}};
+        false -> {done, {error, no_quorum}}
+    end;
 collect(_Alias, 0, _Deadline, #tally{after_failure = Next}) ->
     {Next, {error, no_quorum}};
 collect(Alias, Open, Deadline, #tally{quorum = Quorum, votes = Votes, reachable = Known} = Tally) ->
