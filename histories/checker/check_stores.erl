@@ -29,8 +29,8 @@
     write :: #write{},
     %% whether it may lose a conflict
     may_yield = false :: boolean(),
-    %% for an update: the position of the first order that has taken it
-    ordered = ?FOR_EVER :: pos_integer()
+    %% for an update: the callback of the first order that has taken it
+    order = none :: #serving{} | none
 }).
 
 -spec probes() -> [check_history:kind()].
@@ -109,7 +109,7 @@ list_changes(Kind, Served, History) ->
             serving = Confirmation,
             write = Write,
             may_yield = Kind =:= map_entities andalso check_conflicts:may_yield(Pair, Writes, History),
-            ordered = find_position(Id, Orders)
+            order = find_serving(Id, Orders)
         }
     end,
     [ToChange(Pair, Confirmed) || Pair <- Writes, Confirmed <- confirm(Pair, Served, Witnesses, History)].
@@ -118,10 +118,10 @@ list_changes(Kind, Served, History) ->
 first_with_id(Served) ->
     maps:from_list([{Id, Pair} || {#serving{ids = Ids}, _} = Pair <- lists:reverse(Served), Id <- Ids]).
 
-find_position(Id, Requests) ->
+find_serving(Id, Requests) ->
     case Requests of
-        #{Id := {#serving{position = Position}, _}} -> Position;
-        #{} -> ?FOR_EVER
+        #{Id := {Serving, _}} -> Serving;
+        #{} -> none
     end.
 
 %% Returns the callback and the write that confirm a change, if any do. Only the last run of a cast counts.
@@ -152,9 +152,9 @@ judge_reply(#serving{position = Position, ids = Ids} = Serving, Request, Changes
     Present = maps:from_keys(Ids, true),
     Earlier = [
         Change
-     || #change{serving = #serving{position = At}, may_yield = false, ordered = Ordered} = Change <- Changes,
+     || #change{serving = #serving{position = At}, may_yield = false, order = Order} = Change <- Changes,
         At < Position,
-        Ordered >= Position
+        not may_precede(Order, Serving, Request)
     ],
     {Reflected, Missed} = lists:partition(fun(Change) -> is_reflected(Change, Present) end, Earlier),
     IsOwed = fun(#change{write = Write}) -> must_see(Write, Serving, Request, History) end,
@@ -171,6 +171,17 @@ judge_reply(#serving{position = Position, ids = Ids} = Serving, Request, Changes
                 [{held, {Kind, lost_removal}} || Change <- list_removable(Request, Latest), IsOwed(Change)]
             ]
     end.
+
+%% Whether an order can have taken effect before a request. A database confirms a state after the
+%% callback, so an order on another node can empty the key meanwhile.
+may_precede(none, _Serving, _Request) ->
+    false;
+may_precede(#serving{position = At}, #serving{position = Position}, _Request) when At < Position ->
+    true;
+may_precede(#serving{ms = Ms}, #serving{ids = []}, #request{subject = {database_entities, _}, ended = Ended}) ->
+    Ms =< Ended;
+may_precede(_Order, _Serving, _Request) ->
+    false.
 
 list_removable(#request{action = remove_tea}, Changes) ->
     [Change || #change{request = #request{action = add_tea}} = Change <- Changes];
@@ -218,7 +229,7 @@ judge_fate(
 ->
     judge_fate(Change, Later, History);
 judge_fate(Change, [{Episode, Ids} | Later], History) ->
-    IsOrdered = Change#change.ordered =/= ?FOR_EVER,
+    IsOrdered = Change#change.order =/= none,
     case is_reflected(Change, maps:from_keys(Ids, true)) of
         true ->
             [

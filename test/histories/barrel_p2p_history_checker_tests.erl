@@ -229,6 +229,15 @@ doctor_names_a_key_in_conflict_only_on_a_node_that_has_had_one_test() ->
     ?assert(Judge(3, 155)),
     ?assert(Judge(3, 300)).
 
+a_database_may_confirm_an_empty_cart_that_a_concurrent_order_has_emptied_test() ->
+    Read = [{160, 3, {request, 2, {read, ?ROW}}}, {160, 3, {served, 2, []}}, {162, 3, {reply, 2, {ok, {0, none}}}}],
+    Judge = fun(OrderAt) ->
+        Order = serve(OrderAt, 1, {order, ?ROW}, 3, [1], {1, 1}),
+        judge([cut(100, 200), add(150, 1, ?ROW, 1, []), Read, Order], #{lists => [{?ROW, []}]})
+    end,
+    ?assertEqual([], Judge(161)),
+    ?assertEqual(["database_entities/looks_new"], Judge(163)).
+
 an_order_with_a_conflict_deletes_nothing_test() ->
     Judge = fun(Cause) ->
         Order = [request(160, 3, 2, {order, ?ROW}, {error, {delete_failed, Cause}}), {160, 3, {served, 2, [1]}}],
