@@ -30,7 +30,8 @@ groups() ->
             a_majority_of_one_yields_to_an_older_one,
             a_killed_newcomer_yields_after_it_has_worked_again,
             a_newcomer_that_restarts_into_the_cluster_yields,
-            a_newcomer_yields_to_a_node_that_has_worked_and_restarts
+            a_newcomer_yields_to_a_node_that_has_worked_and_restarts,
+            a_successor_with_a_silent_contact_is_no_newcomer
         ]},
         {founders, [parallel], [
             a_cluster_keeps_its_states_when_a_stale_founder_arrives,
@@ -97,6 +98,17 @@ a_newcomer_yields_to_a_node_that_has_worked_and_restarts(Config) ->
     ok = cluster:stop(A, sigkill),
     A = start(Config, a, [C]),
     await_merged([A, C], [map]).
+
+a_successor_with_a_silent_contact_is_no_newcomer(Config) ->
+    A = start(Config, a, []),
+    write_old(A),
+    C = start(Config, c, []),
+    write_new(C),
+    D = start(Config, d, [C, ?ABSENT]),
+    await_majority(D),
+    ?assertMatch({ok, _}, cluster:call(C, barrel_p2p, drain, [#{timeout => ?WAIT_MS}])),
+    join(D, A),
+    await_children([A, D], new).
 
 a_cluster_keeps_its_states_when_a_stale_founder_arrives(Config) ->
     C = start_after_stale(Config, [], [node_name(b)]),

@@ -515,9 +515,9 @@ hold_tenure(#{next_fence := NextFence} = Env, #life{tenure = undefined} = Life) 
 hold_tenure(#{next_fence := NextFence} = Env, #life{tenure = #{fence := Fence} = Kept} = Life) ->
     start_child(barrel_p2p_child_tenure:succeed(NextFence(Fence), Kept), Env, Life).
 
-start_child(Tenure, Env, #life{runner = #{has_quorum := HasQuorum}} = Life) ->
+start_child(Tenure, #{history := History} = Env, #life{runner = #{has_quorum := HasQuorum}} = Life) ->
     Held = Life#life{
-        tenure = Tenure#{ranked := not HasQuorum},
+        tenure = barrel_p2p_child_tenure:record_creation(Tenure#{ranked := not HasQuorum}, History),
         vanished = undefined,
         retry = undefined,
         failed = false,

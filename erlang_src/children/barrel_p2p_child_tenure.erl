@@ -16,16 +16,17 @@
 %%% <li>A node that had met a member wins against one that was always alone.</li>
 %%% <li>The higher fence wins. If both nodes were always alone, the older tenure wins instead.</li>
 %%% </ol>
-%%% A newcomer has started its child only because its contacts were silent. It wins only if its child
+%%% A newcomer has created its tenure only because its contacts were silent. That tenure wins only if its child
 %%% was used, and the older one was neither used nor started with a state. For a singleton with a
-%%% quorum, only the side and the fence count.
+%%% quorum, only the side and the fence count. A tenure loses only to numbers that its rival has
+%%% published, so that both cannot lose.
 %%%
 %%% The winner restarts with its state, to get a higher fence, if it has won only by use. It also does
 %%% if the loser had the higher fence, and the winner is a singleton or has called `take_over/0'.
 -module(barrel_p2p_child_tenure).
 
 %% API
--export([new/1, succeed/2, claim/1, meet/4, rivals/2, contenders/2, needs_use/2]).
+-export([new/1, succeed/2, record_creation/2, claim/1, meet/4, rivals/2, contenders/2, needs_use/2]).
 -export([without_copies/1, nodes_in/2, has_running_child/1, is_tenure/1]).
 
 -export_type([tenure/0, others/0, history/0]).
@@ -39,6 +40,8 @@
     started := fence(),
     %% the fence with which the tenure was created; handovers keep it
     origin := fence(),
+    %% the past of the node that has created the tenure; handovers keep it, because a successor may have started later
+    created => past(),
     %% for each rival and its origin, the side and the fence of this tenure when the two met
     sides := #{{node(), Origin :: fence()} => {Side :: pos_integer(), fence()}},
     %% `false' for a singleton with a quorum. Unless all rivals are `ranked', `sides' decides.
@@ -72,10 +75,15 @@ new(Fence) ->
 %% unreachable node, so the second has its own origin.
 -spec succeed(fence(), Previous :: tenure()) -> tenure().
 succeed(Fence, #{phase := given} = Copy) ->
-    succeed(Fence, Copy#{phase := parked, origin := Fence});
+    succeed(Fence, maps:remove(created, Copy#{phase := parked, origin := Fence}));
 succeed(Fence, Previous) ->
-    Inherited = maps:with([origin, started, ranked, stateful], Previous),
+    Inherited = maps:with([origin, created, started, ranked, stateful], Previous),
     maps:merge(new(Fence), Inherited#{use => inherit_use(Previous)}).
+
+%% @doc Records the past of this node in a tenure that has none: a new one, or one from the previous release.
+-spec record_creation(tenure(), history()) -> tenure().
+record_creation(#{created := _} = Tenure, _History) -> Tenure;
+record_creation(#{origin := Origin} = Tenure, History) -> Tenure#{created => History(Origin)}.
 
 %% An empty child hands over an empty state, which must not rank with one that has data.
 inherit_use(#{use := used}) -> used;
@@ -163,22 +171,27 @@ compete(Self, #{origin := Origin, fence := Fence, sides := Stated} = Own, Rivals
     Loses =
         case lists:all(fun is_ranked/1, [{Self, Own} | Rivals]) of
             true -> fun(Rival) -> loses_by_rank(Self, Met, Rival) end;
-            false -> fun(Rival) -> not awaits_side(Self, Met, Rival, Pasts) andalso loses_by_side(Self, Met, Rival) end
+            false -> fun(Rival) -> loses_by_side(Self, Met, Rival) end
         end,
     case lists:any(Loses, Rivals) of
         true -> Met#{phase := lost};
         false -> Met
     end.
 
-%% A newcomer has the side 0: it has created its tenure only because it had not found the older one.
+%% A newcomer has the side 0.
+read_past(Past, Own, Rival) ->
+    case {is_newcomer(maps:get(created, Own, Past), Own, Rival), Past} of
+        {true, _} -> {0, false};
+        {false, {Side, HadMember, _Met}} -> {Side, HadMember};
+        {false, {Side, HadMember}} -> {Side, HadMember}
+    end.
+
+%% A newcomer has created its tenure only because it had not found the older one.
 %% With a quorum of several nodes, it is the rightful successor.
-read_past({Side, HadMember, Met}, #{origin := Origin, ranked := IsRanked}, {Node, #{origin := Other}}) ->
-    case (IsRanked orelse not HadMember) andalso Other < Origin andalso not lists:member(Node, Met) of
-        true -> {0, false};
-        false -> {Side, HadMember}
-    end;
-read_past(Past, _Own, _Rival) ->
-    Past.
+is_newcomer({_Side, HadMember, Met}, #{origin := Origin, ranked := IsRanked}, {Node, #{origin := Other}}) ->
+    (IsRanked orelse not HadMember) andalso Other < Origin andalso not lists:member(Node, Met);
+is_newcomer(_HadContacts, _Own, _Rival) ->
+    false.
 
 state_side(0, _Fence) -> {1, 0};
 state_side(Side, Fence) -> {Side, Fence}.
@@ -205,13 +218,11 @@ loses_by_rank(Self, #{origin := Origin, rank := Rank}, {Node, #{rank := Theirs, 
 loses_by_rank(_Self, _Own, _RivalWithoutRank) ->
     false.
 
-%% The younger rival of a node that has always been alone may be a newcomer.
-awaits_side(Self, #{origin := Origin}, {Node, #{origin := Other, sides := Theirs}}, Pasts) ->
-    map_get({Node, Other}, Pasts) =:= {1, false} andalso Origin < Other andalso not is_map_key({Self, Origin}, Theirs).
-
-loses_by_side(Self, #{origin := Origin, sides := Sides}, {Node, #{origin := Other, fence := Fence, sides := Theirs}}) ->
-    %% A rival that has not answered yet has a side of at least one.
-    {map_get({Node, Other}, Sides), Self} < {maps:get({Self, Origin}, Theirs, {1, Fence}), Node}.
+loses_by_side(Self, #{origin := Origin, sides := Sides}, {Node, #{origin := Other, sides := Stated}}) ->
+    case Stated of
+        #{{Self, Origin} := Theirs} -> {map_get({Node, Other}, Sides), Self} < {Theirs, Node};
+        #{} -> false
+    end.
 
 is_succeeded(#{phase := parked, origin := Origin, fence := Fence}, Tenures) ->
     lists:any(fun(#{origin := Other, fence := Later}) -> Other =:= Origin andalso Later > Fence end, Tenures);
@@ -222,12 +233,16 @@ is_succeeded(_Tenure, _Tenures) ->
 -spec is_tenure(term()) -> boolean().
 is_tenure(#{fence := Fence, started := Started, origin := Origin, sides := #{}} = Term) ->
     lists:all(fun barrel_p2p_fences:is_fence/1, [Fence, Started, Origin]) andalso
-        has_flags(Term) andalso has_phase(Term);
+        has_flags(Term) andalso has_phase(Term) andalso has_valid_creation(Term);
 is_tenure(_) ->
     false.
 
 has_flags(#{ranked := IsRanked, stateful := IsStateful}) -> is_boolean(IsRanked) andalso is_boolean(IsStateful);
 has_flags(#{}) -> false.
+
+has_valid_creation(#{created := {_Side, HadMember, Met}}) when length(Met) >= 0 -> is_boolean(HadMember);
+has_valid_creation(#{created := {_Side, HadMember}}) -> is_boolean(HadMember);
+has_valid_creation(Term) -> not is_map_key(created, Term).
 
 has_phase(#{phase := Phase}) when Phase =:= held; Phase =:= lost -> true;
 has_phase(#{phase := Phase, bytes := Bytes}) when Phase =:= parked; Phase =:= given -> is_integer(Bytes);

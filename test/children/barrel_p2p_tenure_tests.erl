@@ -69,9 +69,54 @@ an_empty_child_that_has_moved_still_loses_to_a_used_one_test() ->
     end,
     ?assertEqual({held, lost}, meet({Move(used, 5), 1}, {Move(unused, 6), 2})).
 
-a_side_of_one_with_a_lower_fence_needs_no_answer_test() ->
-    Meet = fun(Side, Fence) -> map_get(phase, barrel_p2p_child_tenure:meet(a, tenure(held, 1, Fence), #{b => tenure(held, 2, 6)}, fun(_) -> {Side, true} end)) end,
-    ?assertEqual([lost, held, held], [Meet(1, 5), Meet(2, 5), Meet(1, 7)]).
+exactly_one_tenure_continues_whatever_the_pasts_and_the_order_test() ->
+    Pasts = [{Side, HadMember} || Side <- [1, 2], HadMember <- [false, true]] ++
+        [{Side, HadMember, Met} || Side <- [1, 2], HadMember <- [false, true], Met <- [[], [a, b]]],
+    Orders = [[a, b, a, b], [b, a, b, a]],
+    Kinds = [{Past, Ranked, Fence} || Past <- Pasts, Ranked <- [false, true], Fence <- [5, 7]],
+    lists:foreach(
+        fun({{PastA, RankedA, FenceA}, {PastB, RankedB, FenceB}, Order} = Case) ->
+            A = (tenure(held, 1, FenceA))#{ranked := RankedA},
+            B = (tenure(held, 2, FenceB))#{ranked := RankedB},
+            ?assertMatch({_, [_]}, {Case, find_winners(#{a => {A, PastA}, b => {B, PastB}}, Order)})
+        end,
+        [{A, B, Order} || A <- Kinds, B <- Kinds, Order <- Orders]
+    ).
+
+a_successor_is_a_newcomer_only_if_the_creator_was_one_test() ->
+    FindWinners = fun(Ranked, OfCreator, OfSuccessor) ->
+        Old = (tenure(parked, 1, 5))#{ranked := Ranked, use := used},
+        New = (tenure(parked, 6, 6))#{ranked := Ranked, use := used},
+        Created = barrel_p2p_child_tenure:record_creation(New, fun(6) -> OfCreator end),
+        Successor = barrel_p2p_child_tenure:succeed(7, Created),
+        Held = barrel_p2p_child_tenure:record_creation(Successor, fun(_) -> OfSuccessor end),
+        find_winners(#{a => {Old, {1, true}}, b => {Held, OfSuccessor}}, [a, b, a, b])
+    end,
+    Restarted = {2, false, []},
+    lists:foreach(
+        fun(Ranked) ->
+            ?assertEqual([b], FindWinners(Ranked, {2, true}, Restarted)),
+            ?assertEqual([b], FindWinners(Ranked, {2, true, [a, c]}, Restarted)),
+            ?assertEqual([a], FindWinners(Ranked, {1, false, []}, {2, true}))
+        end,
+        [false, true]
+    ).
+
+%% Each node publishes a tenure after it has seen the last one of the other, and a loser is no rival any more.
+find_winners(Nodes, Order) ->
+    Meet = fun(Node, All) ->
+        {_, Past} = map_get(Node, Nodes),
+        {Own, Others} = maps:take(Node, All),
+        All#{Node := barrel_p2p_child_tenure:meet(Node, Own, Others, fun(_) -> Past end)}
+    end,
+    First = maps:map(fun(_Node, {Tenure, _Past}) -> Tenure end, Nodes),
+    %% the first publications cross
+    Crossed = maps:map(fun(Node, _) -> map_get(Node, Meet(Node, First)) end, First),
+    Results = [barrel_p2p_child_tenure:nodes_in([held, parked], lists:foldl(Meet, Start, Order)) || Start <- [First, Crossed]],
+    case lists:usort(Results) of
+        [Winners] -> Winners;
+        Differing -> {differing, Differing}
+    end.
 
 a_stated_side_does_not_change_and_ends_with_its_rival_test() ->
     Others = #{b => tenure(held, 2, 6)},
@@ -114,7 +159,7 @@ a_declined_partition_goes_to_an_active_node_then_to_a_draining_one_then_home_tes
 a_tenure_needs_all_known_keys_test() ->
     Valid = maps:with([phase, fence, started, origin, sides, ranked, stateful], tenure(held, 1, 1)),
     ?assert(barrel_p2p_child_tenure:is_tenure(Valid#{later => key})),
-    Invalid = [[] | [maps:remove(Key, Valid) || Key <- maps:keys(Valid)]] ++ [Valid#{Key := -1} || Key <- maps:keys(Valid)],
+    Invalid = [[], Valid#{created => {1, true, a}} | [maps:remove(Key, Valid) || Key <- maps:keys(Valid)]] ++ [Valid#{Key := -1} || Key <- maps:keys(Valid)],
     ?assertEqual([], lists:filter(fun barrel_p2p_child_tenure:is_tenure/1, Invalid)).
 
 a_parked_tenure_and_a_copy_need_the_size_of_their_state_test() ->
