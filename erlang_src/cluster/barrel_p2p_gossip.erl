@@ -35,7 +35,7 @@
 -type output() :: {restarted, LastSeen :: integer() | undefined} | barrel_p2p_lifecycle_machine:effect().
 -export_type([refusal/0, contact/0, state/0, output/0]).
 
--type refusal() :: member | contender | own_name | remote_names | broadcast.
+-type refusal() :: member | contender | own_name | remote_names | broadcast | forward.
 
 -record(state, {
     handle :: barrel_p2p_nif:node_handle() | undefined,

@@ -58,7 +58,7 @@
 %% <li>`pending_ihaves': messages that were announced but have not arrived yet.</li>
 %% <li>`broadcasts': broadcasts that originated on this node.</li>
 %% <li>`duplicates': received messages that were already known.</li>
-%% <li>`lost': messages that were announced but that no neighbour supplied.</li>
+%% <li>`lost': broadcasts that were announced and never arrived, without the changes that a sync repairs.</li>
 %% <li>`undecodable': received messages that this node could not decode.</li>
 %% </ul>
 

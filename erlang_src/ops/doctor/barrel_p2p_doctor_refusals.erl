@@ -56,7 +56,15 @@ finding(broadcast) ->
     barrel_p2p_finding:new(
         broadcasts_dropped,
         notice,
-        "broadcasts are overdue on this node or a neighbour, and may be lost, because a link was too slow or has ended",
+        "this node has missed broadcasts, because a link was too slow or has ended",
+        "broadcast less, or use a map for data that every node must get",
+        #{}
+    );
+finding(forward) ->
+    barrel_p2p_finding:new(
+        broadcasts_dropped,
+        notice,
+        "a neighbour was too slow for some broadcasts, and gets them only if another node forwards them",
         "broadcast less, or use a map for data that every node must get",
         #{}
     ).

@@ -410,7 +410,7 @@ fn gossip_tree<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Ter
                 (atoms::graft_received(), stats.graft_received),
                 (atoms::prune_sent(), stats.prune_sent),
                 (atoms::prune_received(), stats.prune_received),
-                (atoms::lost(), stats.lost),
+                (atoms::lost(), node.lost_broadcasts()),
             ];
             signal::send(
                 &caller,
@@ -476,6 +476,7 @@ fn refusal_atom(env: Env<'_>, refusal: Refusal) -> Atom {
         Refusal::OwnName => "own_name",
         Refusal::RemoteNames => "remote_names",
         Refusal::Broadcast => "broadcast",
+        Refusal::Forward => "forward",
     };
     signal::atom(env, name)
 }

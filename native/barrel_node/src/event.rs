@@ -301,7 +301,8 @@ pub enum Event {
     },
     /// An event of the overlay, for logs and metrics.
     Overlay(barrel_hyparview::Event<NodeId>),
-    /// No peer delivered an announced broadcast. If it belongs to a store, a sync fetches it.
+    /// No peer delivered an announced broadcast in time. It may still arrive, and if it belongs to a
+    /// store, a sync fetches it.
     Lost(MessageId),
     /// Another node uses this node's key, or this node has lost its saved incarnation. It
     /// continues with a higher incarnation.
@@ -365,8 +366,10 @@ pub enum Refusal {
     OwnName,
     /// Entries of another node, which the registry has no room for.
     RemoteNames,
-    /// A broadcast that belongs to no store did not reach this node or a neighbour.
+    /// A broadcast that belongs to no store was announced to this node, and has never arrived.
     Broadcast,
+    /// Such a broadcast was not forwarded to a slow neighbour, which may get it from another node.
+    Forward,
 }
 
 /// Why a write was not confirmed. The write itself stays.

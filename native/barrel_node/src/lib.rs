@@ -75,6 +75,7 @@ mod links;
 mod mode;
 mod node;
 mod older;
+mod overdue;
 mod queue;
 mod record;
 mod record_cache;

@@ -52,6 +52,7 @@ use crate::exchange::Exchanges;
 use crate::keys::Keys;
 use crate::links::Links;
 use crate::older::OlderNodes;
+use crate::overdue::Overdue;
 use crate::queue::Class;
 use crate::record::Record;
 use crate::record_cache::{Newcomers, RecordCache};
@@ -105,6 +106,7 @@ pub struct Node {
     older: OlderNodes,
     slow_dials: slow_dials::SlowDials,
     refusals: Refusals,
+    overdue: Overdue,
     contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
     exchanges: Exchanges,
@@ -205,6 +207,7 @@ impl Node {
             older: OlderNodes::default(),
             slow_dials: slow_dials::SlowDials::default(),
             refusals: Refusals::default(),
+            overdue: Overdue::new(config.cache.bodies_for),
             links: Links::default(),
             broadcast_seq: 0,
             early_commits: RateLimiter::default(),
@@ -495,6 +498,19 @@ impl Node {
     /// The refusals of the last minute.
     pub fn refusals(&self, now: Now) -> impl Iterator<Item = Refusal> {
         self.refusals.current(now)
+    }
+
+    /// The number of broadcasts that were announced to this node and never arrived. The messages of
+    /// stores do not count, because a sync repairs them.
+    #[must_use]
+    pub fn lost_broadcasts(&self) -> u64 {
+        self.overdue.lost()
+    }
+
+    fn report_lost_broadcasts(&mut self, now: Now) {
+        if self.overdue.expire(now.mono) && !self.members.has_left() {
+            self.report_refusal(now, Refusal::Broadcast);
+        }
     }
 
     fn report_refusal(&mut self, now: Now, refusal: Refusal) {

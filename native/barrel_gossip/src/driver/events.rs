@@ -4,6 +4,7 @@ use barrel_node::{Contact, Event, NodeId, RecordClaims, Refusal, Status};
 use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::identity::token::Chain;
+use barrel_quic::util::log_limit::NOTICE;
 
 use super::Driver;
 use crate::{Announcement, MemberInfo, Notification, Run};
@@ -189,8 +190,13 @@ fn log_refusal(refusal: Refusal) {
         ),
         Refusal::Broadcast => tracing::warn!(
             remedy = "broadcast less, or use a map for data that every node must get",
-            "broadcasts are overdue on this node or a neighbour, and may be lost, because a link \
-             was too slow or has ended"
+            "this node has missed broadcasts, because a link was too slow or has ended"
+        ),
+        Refusal::Forward => tracing::info!(
+            target: NOTICE,
+            remedy = "broadcast less, or use a map for data that every node must get",
+            "a neighbour was too slow for some broadcasts, and gets them only if another node \
+             forwards them"
         ),
     }
 }

@@ -161,6 +161,7 @@ impl Node {
     /// Reports that this process has not run for up to `pause`. Call it before the timers run.
     pub fn handle_pause(&mut self, now: Now, pause: Duration) {
         self.members.handle_pause(now.mono, pause);
+        self.overdue.handle_pause(pause);
     }
 
     /// Reports that the layer above does not run. All members get [`Event::Questioned`](crate::Event::Questioned).
@@ -188,6 +189,7 @@ impl Node {
         if is_due(self.members.poll_timeout()) {
             self.members.handle_timeout(now.mono);
         }
+        self.report_lost_broadcasts(now);
         self.expire_opening_maps(now);
         self.stores.handle_timeout(now, &mut self.clock);
         self.with_syncs(now, Syncs::handle_timeout);
@@ -235,6 +237,7 @@ impl Node {
             self.exchanges.poll_timeout(),
             self.copies.poll_timeout(),
             self.older.poll_timeout(),
+            self.overdue.poll_timeout(),
             self.contacts.due_at(self.needs_contact()),
         ]
         .into_iter()

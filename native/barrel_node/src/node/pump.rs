@@ -19,7 +19,9 @@ use std::sync::Arc;
 
 use barrel_hyparview::{Event as OverlayEvent, Output as OverlayOutput};
 use barrel_members::{DownReason, Event as MembersEvent, Output as MembersOutput};
-use barrel_plumtree::{Event as TreeEvent, Message as TreeMessage, Output as TreeOutput};
+use barrel_plumtree::{
+    DeliveryOutcome, Event as TreeEvent, Message as TreeMessage, Output as TreeOutput,
+};
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
 
@@ -138,13 +140,17 @@ impl Node {
             TreeOutput::Send { to, msg } => self.send(now, to, Class::Control, &Frame::Tree(msg)),
             TreeOutput::Deliver { from, id, body, .. } => {
                 let verdict = self.deliver(now, from, id, body);
+                if verdict == DeliveryOutcome::New {
+                    self.overdue.handle_arrival(now.mono, &id);
+                }
                 self.tree
                     .handle_delivery_outcome(now.mono, from, id, verdict);
             }
             TreeOutput::Event(TreeEvent::Lost { id, .. }) => {
                 self.emit(Event::Lost(id));
                 if id.topic.is_broadcast() && !self.members.has_left() {
-                    self.report_refusal(now, Refusal::Broadcast);
+                    self.overdue.insert(now.mono, id);
+                    self.report_lost_broadcasts(now);
                 }
                 if self.stores.maps.contains_key(&id.topic) {
                     self.stores.incomplete.insert(id.topic);

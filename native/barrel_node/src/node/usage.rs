@@ -17,6 +17,7 @@
 //! | frames that wait for a dial | | 64 dials of 64 KiB |
 //! | cached records | | views, links and dials, and 130, of at most 1.5 KiB |
 //! | broadcasts of applications | | 32,768 ids, 8 MiB of bodies |
+//! | overdue broadcasts | | 16,384 of about 200 B |
 //! | recent messages of the tree | | 4,096 of about 100 B |
 //! | requests for copies, not counted here | 16,384 of about 100 B and 4 MiB of keys, for each map | |
 //! | banned peers | | 256 of about 50 B |
@@ -35,6 +36,7 @@ use barrel_ormap::map::Comparison;
 use super::Node;
 use crate::config::Config;
 use crate::links::{MAX_DIALS, MAX_WAITING_BYTES};
+use crate::overdue::MAX_OVERDUE;
 use crate::queue::QUEUE_BYTES;
 use crate::record_cache::SLACK;
 use crate::room::max_records;
@@ -70,6 +72,8 @@ pub struct Usage {
     pub records: usize,
     /// Messages that were announced and have not arrived.
     pub missing: usize,
+    /// Broadcasts that the tree has given up, and that may still arrive.
+    pub overdue: usize,
     /// Recent messages that the tree remembers.
     pub recent: usize,
     /// Ids of cached broadcasts.
@@ -106,6 +110,7 @@ impl Usage {
             ("want_ranges", self.want_ranges, limit.want_ranges),
             ("records", self.records, limit.records),
             ("missing", self.missing, limit.missing),
+            ("overdue", self.overdue, limit.overdue),
             ("recent", self.recent, limit.recent),
             ("broadcasts", self.broadcasts, limit.broadcasts),
             (
@@ -147,6 +152,7 @@ impl Node {
             want_ranges: syncs.want_ranges,
             records: self.record_cache.len(),
             missing: tree.pending,
+            overdue: self.overdue.len(),
             recent: tree.cached,
             broadcasts: self.stores.cache.len(),
             broadcast_bytes: self.stores.cache.bytes(),
@@ -193,6 +199,7 @@ impl Node {
             want_ranges: links * (MAX_SERVED_RANGES + MAX_HAVE),
             records: active + overlay.passive_size + lost + links + MAX_DIALS + SLACK + MAX_RECORDS,
             missing: links * tree.max_missing_per_neighbor,
+            overdue: MAX_OVERDUE,
             recent: tree.max_recent_ids,
             broadcasts: cache.ids,
             broadcast_bytes: cache.bytes,

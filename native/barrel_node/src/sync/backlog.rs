@@ -97,7 +97,7 @@ impl Syncs {
                 cx.stores.incomplete.insert(id.topic);
                 self.repair_soon(cx);
             } else if id.topic.is_broadcast() {
-                self.outputs.push(SyncOutput::Refused(Refusal::Broadcast));
+                self.outputs.push(SyncOutput::Refused(Refusal::Forward));
             }
             return;
         }

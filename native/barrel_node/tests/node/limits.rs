@@ -119,7 +119,7 @@ fn a_broadcast_that_was_announced_and_never_arrives_is_reported() {
         seq: 1,
         span: 0,
     }]));
-    cluster.net.run(MINUTE / 2);
+    cluster.net.run(MINUTE);
     assert_eq!(
         refusals(&cluster.net, cluster.honest[0]),
         [Refusal::Broadcast]

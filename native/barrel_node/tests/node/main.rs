@@ -21,6 +21,7 @@ mod idle;
 mod keepers;
 mod layers;
 mod limits;
+mod lost_broadcasts;
 mod maps;
 mod modes;
 mod names;
