@@ -188,6 +188,7 @@ impl Driver {
             return;
         };
         self.blocked.remove(&link);
+        let is_accepted = !shared.peers.lock().has_opened(&entry.name);
         shared.peers.lock().remove_stream(&entry.name, link);
         let now = self.now();
         // The member may have moved behind a NAT since the link came up.
@@ -195,6 +196,9 @@ impl Driver {
             && shared.members.lock().outside_address(&entry.name).is_none()
         {
             self.node.handle_closed_port(now, link);
+        } else if is_accepted {
+            self.node
+                .handle_accepted_link_down(now, link, link_down_reason(end));
         } else {
             self.node.handle_link_down(now, link, link_down_reason(end));
         }

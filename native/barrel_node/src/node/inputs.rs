@@ -69,6 +69,20 @@ impl Node {
         self.pump(now);
     }
 
+    /// Like [`Node::handle_link_down`], for a link that the peer has opened.
+    ///
+    /// Such a link shows that the peer hears this node only once its greeting has arrived. A peer
+    /// that hears nothing can still open one on an idle connection, and closes it when it gives up.
+    /// That counts as a failure, because the link may have replaced a failed one or ended its redial.
+    pub fn handle_accepted_link_down(&mut self, now: Now, link: Link, reason: LinkDown) {
+        if let Some(peer) = self.links.peer(link)
+            && !self.links.is_greeted(peer)
+        {
+            self.members.handle_link_lost(now.mono, peer, true);
+        }
+        self.handle_link_down(now, link, reason);
+    }
+
     /// Reports the addresses of a new link, before its first frame. Each has at most 64 bytes, in
     /// one format for all nodes.
     pub fn handle_link_ends(&mut self, now: Now, link: Link, ours: Bytes, theirs: Bytes) {

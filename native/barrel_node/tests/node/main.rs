@@ -27,6 +27,7 @@ mod modes;
 mod names;
 mod net;
 mod older;
+mod one_way;
 mod periodic;
 mod presence;
 mod rejoins;
