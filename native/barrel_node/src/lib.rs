@@ -24,7 +24,7 @@
 //! | `topic`, `registry_keys`, `wire` | names, messages and their encoding |
 //! | `keys`, `mode`, `rejoin`, `record`, `config`, `event`, `saved` | the types that the driver sees |
 //! | `group`, `record_cache`, `older`, `contacts`, `queue`, `links` | peers, and the links to them |
-//! | `refusals`, `room`, `stores` | the replicated state and its limits |
+//! | `refusals`, `overdue`, `room`, `stores` | the replicated state and its limits |
 //! | `clock_steps`, `sync`, `copies`, `exchange` | protocols that own their state, borrow the rest and return outputs |
 //! | `node`, `fuzzing` | [`Node`], which owns all parts and executes their outputs, and its fuzz targets |
 //!

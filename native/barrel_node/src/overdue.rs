@@ -89,3 +89,27 @@ impl Overdue {
         Some(*deadline)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::NodeId;
+    use crate::topic::Topic;
+
+    #[test]
+    fn the_oldest_broadcast_beyond_the_limit_is_lost() {
+        let mut overdue = Overdue::new(Duration::from_secs(30));
+        for seq in 0..=MAX_OVERDUE as u64 {
+            let id = MessageId {
+                topic: Topic::BROADCAST,
+                origin: NodeId([7; 16]),
+                incarnation: 1,
+                seq,
+                span: 1,
+            };
+            overdue.insert(Duration::ZERO, id);
+            assert_eq!(overdue.expire(Duration::ZERO), seq == MAX_OVERDUE as u64);
+        }
+        assert_eq!((overdue.len(), overdue.lost()), (MAX_OVERDUE, 1));
+    }
+}

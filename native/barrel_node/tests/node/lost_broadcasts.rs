@@ -110,14 +110,13 @@ fn a_broadcast_that_waits_in_the_socket_during_a_pause_is_not_lost() {
 fn a_burst_on_a_slow_line_arrives_late_and_is_not_reported() {
     let mut net = Net::default();
     let ids = net.cluster(2, &Config::default());
-    net.run(20 * SECOND);
-    (net.delay, net.window) = (SECOND / 2, 1);
-    let now = net.now;
-    for number in 0..7 {
-        let body = Bytes::from(vec![number; 1 << 20]);
-        net.act(ids[0], |node| node.broadcast(now, body).ok());
+    let mut cluster = Attack::around(net, ids.clone());
+    (cluster.net.delay, cluster.net.window) = (SECOND / 2, 1);
+    let (sent, body) = (7, vec![7; 1 << 20]);
+    for seq in 1..=sent as u64 {
+        cluster.send(frames::gossip(id_of(Topic::BROADCAST, seq), &body));
     }
-    let sent = net.nodes[&ids[0]].usage().broadcasts;
+    let mut net = cluster.net;
     net.run(120 * SECOND);
     assert!(given_up(&net, ids[1]) > 0);
     assert_eq!(delivered(&net, ids[1]), sent);
@@ -138,23 +137,6 @@ fn a_node_that_cannot_forward_to_one_neighbour_has_missed_nothing_itself() {
         .collect();
     assert_eq!(refusals, [Refusal::Forward]);
     assert_eq!(reported(&cluster.net, ids[0]), (0, 0));
-}
-
-#[test]
-fn the_overdue_broadcasts_are_bounded() {
-    let mut cluster = Attack::of(1);
-    let node = cluster.honest[0];
-    let limit = cluster.net.nodes[&node].max_usage(1).overdue;
-    for first in (0..limit as u64 + 1000).step_by(1000) {
-        let ids: Vec<_> = (first..first + 1000)
-            .map(|seq| id_of(Topic::BROADCAST, seq))
-            .collect();
-        cluster.send(frames::ihave(&ids));
-        cluster.connect();
-        cluster.net.run(3 * SECOND / 2);
-    }
-    assert_eq!(cluster.net.nodes[&node].usage().overdue, limit);
-    assert_eq!(reported(&cluster.net, node).0, 1);
 }
 
 #[test]
