@@ -78,6 +78,7 @@
     barrel_p2p_raft_dependency,
     barrel_p2p_raft_local,
     barrel_p2p_raft_temporary,
+    barrel_p2p_reminder_subscriptions,
     barrel_p2p_topics,
     barrel_p2p_verdict
 ]).

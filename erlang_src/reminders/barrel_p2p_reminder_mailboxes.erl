@@ -15,7 +15,7 @@
 %% barrel_p2p_reminder_delivery
 -export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% API
--export([is_read/2, count_subscribers/1, reminders_in/1]).
+-export([is_read/2, count_subscribers/1, list_pausing/1, reminders_in/1]).
 %% Internal, exported for tests
 -export([deliver/5, look/2, handle_exit/4, take_read/1, take_again/2, has_room/1]).
 
@@ -36,7 +36,7 @@
 }).
 
 -record(mailboxes, {
-    subscribers = [] :: [pid()],
+    subscribers = #{} :: #{pid() => []},
     pause = none :: barrel_p2p_reminder_pause:pause(),
     %% the subscribers with unread reminders, the newest first, and the time of their last read
     boxes = #{} :: #{pid() => {ReadAt :: integer(), [#unread{}]}},
@@ -90,11 +90,11 @@ choose(_Queue, _Due, _Now, Mailboxes) ->
 %% A subscriber's exit may still be in the mailbox, and may start a pause. So it is awaited.
 offer(Source, Taken, Now, #mailboxes{subscribers = Subscribers, pause = Pause} = Mailboxes) ->
     IsReady =
-        Subscribers =/= [] andalso has_room(Mailboxes) andalso
+        map_size(Subscribers) > 0 andalso has_room(Mailboxes) andalso
             barrel_p2p_reminder_pause:time_left(Now, Pause) =:= 0 andalso
-            lists:all(fun(Pid) -> node(Pid) =/= node() orelse is_process_alive(Pid) end, Subscribers),
+            lists:all(fun(Pid) -> node(Pid) =/= node() orelse is_process_alive(Pid) end, maps:keys(Subscribers)),
     case IsReady of
-        true -> {Source, Subscribers, Taken};
+        true -> {Source, lists:sort(maps:keys(Subscribers)), Taken};
         false -> {none, Mailboxes}
     end.
 
@@ -113,14 +113,14 @@ send(Subscribers, #{id := Id}, Payload, Now, Mailboxes) ->
     {[outcome()], mailboxes()}.
 handle_event({subscribe, Pid, [], []}, Now, #mailboxes{pause = Pause} = Mailboxes) ->
     {[], Mailboxes#mailboxes{
-        subscribers = ordsets:add_element(Pid, Mailboxes#mailboxes.subscribers),
+        subscribers = maps:put(Pid, [], Mailboxes#mailboxes.subscribers),
         pause = barrel_p2p_reminder_pause:handle_subscribe(Now, Pause)
     }};
 handle_event({unsubscribe, Pid}, _Now, Mailboxes) ->
     {Unread, Removed} = remove_subscriber(Pid, Mailboxes),
     add_read([], mark_read(Pid, Unread, Removed));
 handle_event({crash, Pid, Reason}, Now, #mailboxes{subscribers = Subscribers} = Mailboxes) ->
-    case ordsets:is_element(Pid, Subscribers) of
+    case is_map_key(Pid, Subscribers) of
         true -> handle_event({stop, Pid, Reason}, Now, pause(Now, Mailboxes));
         false -> {[], Mailboxes}
     end;
@@ -269,7 +269,7 @@ has_read(_Unread, _Exit, _Repeated) -> false.
 remove_subscriber(Pid, #mailboxes{boxes = Boxes, stalled = Stalled, sent_at = SentAt} = Mailboxes) ->
     {_, Unread} = maps:get(Pid, Boxes, {0, []}),
     {Unread, Mailboxes#mailboxes{
-        subscribers = ordsets:del_element(Pid, Mailboxes#mailboxes.subscribers),
+        subscribers = maps:remove(Pid, Mailboxes#mailboxes.subscribers),
         boxes = maps:remove(Pid, Boxes),
         stalled = maps:remove(Pid, Stalled),
         sent_at = maps:remove(Pid, SentAt)
@@ -310,7 +310,12 @@ is_read(Id, #mailboxes{readers = Readers}) ->
 %% @doc Counts the subscribers.
 -spec count_subscribers(mailboxes()) -> non_neg_integer().
 count_subscribers(#mailboxes{subscribers = Subscribers}) ->
-    length(Subscribers).
+    map_size(Subscribers).
+
+%% @doc Returns the subscribers whose exit can start a pause, because they have been sent a reminder.
+-spec list_pausing(mailboxes()) -> [pid()].
+list_pausing(#mailboxes{sent_at = SentAt}) ->
+    maps:keys(SentAt).
 
 %% @doc Returns the reminders in the mailbox of a local process.
 -spec reminders_in(pid()) -> [{Key :: term(), Fence :: term()}] | exited.

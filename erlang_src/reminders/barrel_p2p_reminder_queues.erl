@@ -11,7 +11,7 @@
 %% barrel_p2p_reminder_delivery
 -export([new/0, choose/4, send/5, handle_event/3, is_crash/4, wanted/2, timeouts/2]).
 %% API
--export([has_runs/2, count_workers/1, quorums/1, list_without_quorum/1]).
+-export([has_runs/2, list_pausing/3, count_workers/1, quorums/1, list_without_quorum/1]).
 %% Internal, exported for tests
 -export([subscribe/5, handle_crash/4, handle_stop/3, next/4, deliver/5, end_run/3, expire/4]).
 
@@ -187,7 +187,7 @@ remove_worker(Pid, #queues{by_name = ByName, windows = Windows} = Queues) ->
     Subscribed = [
         Name
      || {Name, Workers} <- maps:to_list(ByName),
-        lists:member(Pid, barrel_p2p_reminder_workers:pids(Workers))
+        barrel_p2p_reminder_workers:is_worker(Pid, Workers)
     ],
     Lost = maps:groups_from_list(fun({Name, _, _}) -> Name end, Ids),
     Removed = unsubscribe(Pid, Queues#queues{windows = Rest}),
@@ -268,15 +268,20 @@ timeouts(Now, #queues{by_name = ByName}) ->
 has_runs(Pid, #queues{windows = Windows}) ->
     barrel_p2p_reminder_windows:count(Pid, Windows) > 0.
 
+%% @doc Returns the workers of a queue whose exit can lead to a pause.
+-spec list_pausing(queue(), Now :: integer(), queues()) -> [pid()].
+list_pausing(Name, Now, #queues{windows = Windows} = Queues) ->
+    barrel_p2p_reminder_workers:list_pausing(Now, Windows, find(Name, Queues)).
+
 %% @doc Counts the workers of each queue.
 -spec count_workers(queues()) -> #{queue() => non_neg_integer()}.
 count_workers(#queues{by_name = ByName}) ->
-    maps:map(fun(_Name, Workers) -> length(barrel_p2p_reminder_workers:pids(Workers)) end, ByName).
+    maps:map(fun(_Name, Workers) -> barrel_p2p_reminder_workers:count(Workers) end, ByName).
 
 %% @doc Returns the quorum of each queue that has a worker.
 -spec quorums(queues()) -> #{queue() => barrel_p2p_leader:quorum()}.
 quorums(#queues{by_name = ByName}) ->
-    Served = maps:filter(fun(_Name, Workers) -> barrel_p2p_reminder_workers:pids(Workers) =/= [] end, ByName),
+    Served = maps:filter(fun(_Name, Workers) -> barrel_p2p_reminder_workers:count(Workers) > 0 end, ByName),
     maps:map(fun(_Name, Workers) -> to_quorum(Workers) end, Served).
 
 %% If the workers of a node differ, `majority' counts before a number, and `none' last.

@@ -43,7 +43,8 @@
     announced = false :: boolean(),
     %% `failed' is retried by a timer
     map = closed :: closed | failed | {open, pid()},
-    subscribers :: barrel_p2p_subscribers:subscribers(#{queue() => barrel_p2p_reminder_workers:options() | []}),
+    %% their monitors; barrel_p2p_reminder_subscriptions has their queues
+    subscribers :: barrel_p2p_subscribers:subscribers([]),
     %% the processes that have just unsubscribed, perhaps in the `terminate' of a crash, by their monitors
     former = #{} :: #{reference() => {pid(), [queue()]}},
     firing :: barrel_p2p_reminder_firing:firing(),
@@ -187,10 +188,7 @@ init(Pools) ->
     ok = barrel_p2p_reminder_pools:set_module(Pools),
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(reminders, <<>>), []),
     Subscribers = barrel_p2p_subscribers:restore(?MODULE),
-    Restored = [
-        {Pid, Queue, Options}
-     || {Pid, Queues} <- barrel_p2p_subscribers:to_list(Subscribers), {Queue, Options} <- maps:to_list(Queues)
-    ],
+    Restored = barrel_p2p_reminder_subscriptions:list(),
     Now = erlang:monotonic_time(millisecond),
     Subscribe = fun({Pid, Queue, Options}, Acc) ->
         barrel_p2p_reminder_firing:handle_event({subscribe, Pid, Queue, Options}, Now, Acc)
@@ -220,17 +218,17 @@ handle_call({ack, Key, Fence}, _From, #state{firing = Firing} = State) ->
     {reply, ok, set_firing(barrel_p2p_reminder_firing:ack(Key, Fence, active_ms(State), Firing), State)};
 handle_call({subscribe, Pid, Queue, Options}, From, Before) ->
     #state{subscribers = Subscribers} = State = notice_pause(await_exits(Queue, Before)),
-    Queues = barrel_p2p_subscribers:get(Pid, Subscribers, #{}),
-    Added = State#state{subscribers = barrel_p2p_subscribers:put(Pid, Queues#{Queue => Options}, Subscribers)},
+    Added = State#state{subscribers = barrel_p2p_subscribers:put(Pid, [], Subscribers)},
+    ok = barrel_p2p_reminder_subscriptions:put(Pid, Queue, Options),
     Subscribed = publish(handle_event({subscribe, Pid, Queue, Options}, Added)),
     gen_server:reply(From, ok),
     {noreply, open_map(announce(Subscribed))};
 handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = Before) ->
-    State = watch_former(Pid, Before),
+    State = watch_former(Pid, barrel_p2p_reminder_subscriptions:take(Pid), Before),
     Rest =
         case barrel_p2p_reminder_queues:has_runs(Pid, receivers(barrel_p2p_reminder_queues, State)) of
             %% it stays monitored
-            true -> barrel_p2p_subscribers:put(Pid, #{}, Subscribers);
+            true -> Subscribers;
             false -> barrel_p2p_subscribers:remove(Pid, Subscribers)
         end,
     {reply, ok, publish(handle_event({unsubscribe, Pid}, State#state{subscribers = Rest}))};
@@ -317,6 +315,7 @@ handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = 
     end;
 handle_info({subscriber_down, _Monitor, process, Pid, Reason}, Before) ->
     #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(Before),
+    _Queues = barrel_p2p_reminder_subscriptions:take(Pid),
     Removed = State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)},
     {noreply, set_firing(barrel_p2p_reminder_firing:handle_exit(Pid, Reason, active_ms(State), Firing), Removed)};
 handle_info({former_down, Monitor, process, _Pid, Reason}, #state{former = Former} = Before) ->
@@ -452,21 +451,28 @@ wake(#state{wake = Wake} = State) ->
     self() ! step,
     State#state{wake = sent}.
 
-watch_former(Pid, State) when node(Pid) =/= node() ->
+watch_former(Pid, _Queues, State) when node(Pid) =/= node() ->
     State;
-watch_former(Pid, #state{subscribers = Subscribers, former = Former} = State) ->
-    Queues = maps:keys(barrel_p2p_subscribers:get(Pid, Subscribers, #{})),
+watch_former(Pid, Queues, #state{former = Former} = State) ->
     Monitor = erlang:monitor(process, Pid, [{tag, former_down}]),
     _ = erlang:send_after(barrel_p2p_reminder_pause:duration_ms(), self(), {forget_former, Monitor}),
     State#state{former = Former#{Monitor => {Pid, Queues}}}.
 
 %% A supervisor can restart a worker before the monitor has reported the crash that must pause the queue.
-await_exits(Queue, #state{subscribers = Subscribers, former = Former} = State) ->
+await_exits(Queue, #state{former = Former} = State) ->
     Watched =
-        [{subscriber_down, Pid} || {Pid, #{Queue := _}} <- barrel_p2p_subscribers:to_list(Subscribers)] ++
+        [{subscriber_down, Pid} || Pid <- list_pausing(Queue, State)] ++
             [{former_down, Pid} || {Pid, _} <- maps:values(Former)],
-    Exiting = [Exit || {_, Pid} = Exit <- Watched, node(Pid) =:= node(), not is_process_alive(Pid)],
-    lists:foldl(fun await_exit/2, State, Exiting).
+    case [Exit || {_, Pid} = Exit <- Watched, node(Pid) =:= node(), not is_process_alive(Pid)] of
+        [] -> State;
+        Exiting -> await_exits(Queue, lists:foldl(fun await_exit/2, State, Exiting))
+    end.
+
+list_pausing([], State) ->
+    barrel_p2p_reminder_mailboxes:list_pausing(receivers(barrel_p2p_reminder_mailboxes, State));
+list_pausing(Queue, State) ->
+    Queues = receivers(barrel_p2p_reminder_queues, State),
+    barrel_p2p_reminder_queues:list_pausing(Queue, active_ms(State), Queues).
 
 await_exit({Tag, Pid}, State) ->
     receive

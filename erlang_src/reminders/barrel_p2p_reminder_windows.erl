@@ -10,7 +10,7 @@
 
 %% API
 -export([new/0, deliver/5, take/3, expire/3, remove_worker/2]).
--export([load/2, has_room/4, is_known/2, oldest/2, count/2, ids/2, has_run/2]).
+-export([load/2, has_room/4, is_known/2, list_known/1, oldest/2, count/2, ids/2, has_run/2]).
 %% Internal, exported for tests
 -export([timed/1]).
 
@@ -208,6 +208,11 @@ has_room(Pid, Queue, Window, Windows) ->
 -spec is_known(pid(), windows()) -> boolean().
 is_known(Pid, #windows{workers = Workers}) ->
     is_map_key(Pid, Workers).
+
+%% @doc Returns the processes that have been sent a run.
+-spec list_known(windows()) -> [pid()].
+list_known(#windows{workers = Workers}) ->
+    maps:keys(Workers).
 
 %% @doc Returns the oldest run of a process.
 -spec oldest(pid(), windows()) -> {id(), mode()} | none.

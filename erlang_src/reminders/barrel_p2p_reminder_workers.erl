@@ -24,7 +24,8 @@
 %% API
 -export([new/1, put/4, remove/2, handle_stop/3, handle_crash/3, handle_expiry/3]).
 -export([next/3, start_retry/3, end_run/2, drop/2]).
--export([pids/1, quorums/1, reserved/1, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
+-export([count/1, is_worker/2, list_pausing/3, quorums/1]).
+-export([reserved/1, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
 
 -export_type([workers/0, options/0, context/0]).
 
@@ -43,6 +44,8 @@
 -record(workers, {
     name :: barrel_p2p_reminder_store:queue(),
     workers = #{} :: #{pid() => options()},
+    %% the number of workers with each option `quorum'
+    quorums = #{} :: #{barrel_p2p_leader:quorum() => pos_integer()},
     pause = none :: barrel_p2p_reminder_pause:pause(),
     suspects = [] :: [id()],
     again = [] :: [id()],
@@ -74,24 +77,37 @@ new(Name) ->
 %% runs is a restart. The supervisor counts it whatever the reason was, so the queue pauses.
 -spec put(pid(), options(), Now :: integer(), workers()) -> workers().
 put(Pid, Options, Now, #workers{workers = None, left = {Oldest, Until}} = Queue) when None =:= #{}, Now < Until ->
-    Queue#workers{
-        workers = #{Pid => Options},
+    Added = add_worker(Pid, Options, Queue),
+    Added#workers{
         pause = barrel_p2p_reminder_pause:start(Now),
         %% remembered until that run has been delivered again
         left = {Oldest, Now + 2 * barrel_p2p_reminder_pause:duration_ms()}
     };
-put(Pid, Options, Now, #workers{workers = Workers, pause = Pause} = Queue) ->
-    Queue#workers{
-        workers = Workers#{Pid => Options},
-        pause = barrel_p2p_reminder_pause:handle_subscribe(Now, Pause)
-    }.
+put(Pid, Options, Now, #workers{pause = Pause} = Queue) ->
+    Added = add_worker(Pid, Options, delete_worker(Pid, Queue)),
+    Added#workers{pause = barrel_p2p_reminder_pause:handle_subscribe(Now, Pause)}.
+
+add_worker(Pid, Options, #workers{workers = Workers, quorums = Quorums} = Queue) ->
+    Queue#workers{workers = Workers#{Pid => Options}, quorums = count_quorum(Options, 1, Quorums)}.
+
+delete_worker(Pid, #workers{workers = Workers, quorums = Quorums} = Queue) ->
+    case maps:take(Pid, Workers) of
+        {Options, Rest} -> Queue#workers{workers = Rest, quorums = count_quorum(Options, -1, Quorums)};
+        error -> Queue
+    end.
+
+count_quorum(#{quorum := Quorum}, Change, Quorums) ->
+    case maps:get(Quorum, Quorums, 0) + Change of
+        0 -> maps:remove(Quorum, Quorums);
+        Count -> Quorums#{Quorum => Count}
+    end.
 
 %% @doc Ends the deliveries to a worker.
 -spec remove(pid(), workers()) -> workers().
 remove(Pid, #workers{reservation = {held, Pid, _, _}} = Queue) ->
     remove(Pid, Queue#workers{reservation = none});
-remove(Pid, #workers{workers = Workers} = Queue) ->
-    Queue#workers{workers = maps:remove(Pid, Workers)}.
+remove(Pid, Queue) ->
+    delete_worker(Pid, Queue).
 
 %% @doc Keeps the runs of a worker that has ended without a crash. A retry is not kept, because it
 %% must be delivered alone again: it is returned.
@@ -168,8 +184,8 @@ next_shared(#{windows := Windows, reserved := Reserved}, #workers{again = Again}
         {none, _} -> {none, Queue}
     end.
 
-rank(Windows, Queue) ->
-    Loads = [{barrel_p2p_reminder_windows:load(Pid, Windows), Pid} || Pid <- pids(Queue)],
+rank(Windows, #workers{workers = Workers}) ->
+    Loads = [{barrel_p2p_reminder_windows:load(Pid, Windows), Pid} || Pid <- maps:keys(Workers)],
     [Pid || {_, Pid} <- lists:sort(Loads)].
 
 choose([], _Runs, _Queue) ->
@@ -203,15 +219,28 @@ drop(Matches, #workers{suspects = Suspects, again = Again} = Queue) ->
 %%% Reading
 %%%===================================================================
 
-%% @doc Returns the subscribed workers.
--spec pids(workers()) -> [pid()].
-pids(#workers{workers = Workers}) ->
-    maps:keys(Workers).
+%% @doc Counts the subscribed workers.
+-spec count(workers()) -> non_neg_integer().
+count(#workers{workers = Workers}) ->
+    map_size(Workers).
 
-%% @doc Returns their options `quorum'.
+%% @doc Whether a process is subscribed.
+-spec is_worker(pid(), workers()) -> boolean().
+is_worker(Pid, #workers{workers = Workers}) ->
+    is_map_key(Pid, Workers).
+
+%% @doc Returns the workers whose exit can lead to a pause: those that have been sent a run. After a
+%% worker has left open runs, the exit of any other can make the next subscription a restart.
+-spec list_pausing(Now :: integer(), windows(), workers()) -> [pid()].
+list_pausing(Now, _Windows, #workers{workers = Workers, left = {_, Until}}) when Now < Until ->
+    maps:keys(Workers);
+list_pausing(_Now, Windows, Queue) ->
+    [Pid || Pid <- barrel_p2p_reminder_windows:list_known(Windows), is_worker(Pid, Queue)].
+
+%% @doc Returns the distinct options `quorum' of the workers.
 -spec quorums(workers()) -> [barrel_p2p_leader:quorum()].
-quorums(#workers{workers = Workers}) ->
-    [Quorum || #{quorum := Quorum} <- maps:values(Workers)].
+quorums(#workers{quorums = Quorums}) ->
+    maps:keys(Quorums).
 
 %% @doc Returns the reserved worker, if there is one.
 -spec reserved(workers()) -> [pid()].

@@ -94,7 +94,7 @@ handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, acq
                 barrel_p2p_forwarder:send(Pid, {barrel_p2p_shard, {acquired, Partition}})
             end,
             lists:foreach(Send, barrel_p2p_ring_acquisition:held(Acquisition)),
-            {reply, ok, rebalance(State#state{subscribers = Added})};
+            {reply, ok, maybe_rebalance(Kind, State#state{subscribers = Added})};
         _ ->
             {reply, ok, State}
     end;
@@ -131,7 +131,13 @@ terminate(_Reason, State) ->
 
 remove_subscriber(Pid, #state{subscribers = Subscribers, unconfirmed = Unconfirmed} = State) ->
     Others = [Release || {Subscriber, _} = Release <- Unconfirmed, Subscriber =/= Pid],
-    rebalance(State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers), unconfirmed = Others}).
+    Kind = barrel_p2p_subscribers:get(Pid, Subscribers, plain),
+    Rest = barrel_p2p_subscribers:remove(Pid, Subscribers),
+    maybe_rebalance(Kind, State#state{subscribers = Rest, unconfirmed = Others}).
+
+%% A plain subscriber has no effect on the entry of this node, and a rebalance reads all subscribers.
+maybe_rebalance(plain, State) -> State;
+maybe_rebalance(_Kind, State) -> rebalance(State).
 
 %%%===================================================================
 %%% The partitions of this node

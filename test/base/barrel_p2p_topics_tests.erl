@@ -13,7 +13,9 @@ topics_test_() ->
         fun names_cost_what_they_deliver/0,
         fun patterns_cost_what_they_deliver/0,
         fun monitors_of_groups_cost_what_they_deliver/0,
-        fun subscribers_of_maps_and_members_have_a_constant_cost/0
+        fun subscribers_of_maps_and_members_have_a_constant_cost/0,
+        fun subscribers_of_partitions_have_a_constant_cost/0,
+        fun subscribers_of_reminders_have_a_constant_cost/0
     ],
     Each = [{timeout, 120, {spawn, Test}} || Test <- Tests],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, Each}.
@@ -75,12 +77,20 @@ monitors_of_groups_cost_what_they_deliver() ->
 %% Each of these subscribers gets each event.
 subscribers_of_maps_and_members_have_a_constant_cost() ->
     {ok, Map} = barrel_p2p_map:new(m),
-    Check = fun(Server, Subscribe) ->
-        SubscribeAnother = fun(_) -> ok = Subscribe(spawn_link(timer, sleep, [infinity])) end,
-        check_costs(Server, SubscribeAnother, fun(_) -> ok end)
-    end,
-    Check(Map, fun(Pid) -> barrel_p2p_map:subscribe(m, Pid) end),
-    Check(barrel_p2p_events, fun barrel_p2p_events:subscribe/1).
+    check_many_processes(Map, fun(Pid) -> barrel_p2p_map:subscribe(m, Pid) end),
+    check_many_processes(barrel_p2p_events, fun barrel_p2p_events:subscribe/1).
+
+subscribers_of_partitions_have_a_constant_cost() ->
+    check_many_processes(barrel_p2p_ring_default, fun barrel_p2p:subscribe_shard/1).
+
+subscribers_of_reminders_have_a_constant_cost() ->
+    check_many_processes(barrel_p2p_reminder_server, fun barrel_p2p:subscribe_reminders/1),
+    AddWorker = fun(Pid) -> barrel_p2p:subscribe_reminders(Pid, #{queue => q}) end,
+    check_many_processes(barrel_p2p_reminder_server, AddWorker).
+
+check_many_processes(Server, Subscribe) ->
+    SubscribeAnother = fun(_) -> ok = Subscribe(spawn_link(timer, sleep, [infinity])) end,
+    check_costs(Server, SubscribeAnother, fun(_) -> ok end).
 
 register_briefly(Number) ->
     ok = barrel_p2p:register_service({user, Number, a}),

@@ -18,6 +18,7 @@
 queue_test_() ->
     Cases = [
         fun each_queue_has_its_own_keys_and_waits_for_its_worker/0,
+        fun a_restarted_server_has_each_subscription_that_has_not_ended/0,
         fun each_run_goes_to_one_worker_within_its_window/0,
         fun a_run_is_repeated_with_its_fence_until_it_is_acknowledged/0,
         fun a_worker_that_hangs_gets_no_more_than_its_window/0,
@@ -53,6 +54,20 @@ each_queue_has_its_own_keys_and_waits_for_its_worker() ->
      || Queue <- Queues
     ],
     await_empty().
+
+a_restarted_server_has_each_subscription_that_has_not_ended() ->
+    Former = start_worker(#{queue => ended}),
+    ok = barrel_p2p:unsubscribe_reminders(Former),
+    Queues = ['_', q, <<"q">>],
+    _ = [ok = barrel_p2p:subscribe_reminders(self(), #{queue => Queue}) || Queue <- Queues],
+    Server = whereis(barrel_p2p_reminder_server),
+    true = exit(Server, kill),
+    await(fun() -> not lists:member(whereis(barrel_p2p_reminder_server), [undefined, Server]) end),
+    _ = sys:get_state(barrel_p2p_reminder_server),
+    #{queues := Served} = barrel_p2p_reminder_server:counts(),
+    ?assertEqual(maps:from_keys(Queues, {1, 0}), Served),
+    ok = barrel_p2p:unsubscribe_reminders(self()),
+    ?assertEqual([], barrel_p2p_reminder_subscriptions:list()).
 
 each_run_goes_to_one_worker_within_its_window() ->
     Workers = [start_worker(#{queue => q, window => Window}) || Window <- [2, 3]],
