@@ -223,14 +223,15 @@ update_token(Event, #state{token = Token} = State) ->
 %%% Announced services
 %%%===================================================================
 
-accept_services(Node, Changes, State) ->
+accept_services(Node, Changes, #state{announced = Before} = State) ->
     Now = barrel_p2p_time:now_ms(),
-    Accept = fun(Change, #state{announced = Announced} = Acc) ->
-        set_announced(barrel_p2p_service_announced:accept(Now, Node, Change, Announced), Acc)
-    end,
+    Accept = fun(Change, Acc) -> barrel_p2p_service_announced:accept(Now, Node, Change, Acc) end,
     case Node =/= node() andalso barrel_p2p_directory:is_member(Node) of
-        true -> lists:foldl(Accept, State, Changes);
-        false -> State
+        true ->
+            {Applied, Announced} = lists:mapfoldl(Accept, Before, Changes),
+            set_announced({lists:append(Applied), Announced}, State);
+        false ->
+            State
     end.
 
 %% The next check repeats a question that could not be sent.

@@ -29,7 +29,9 @@
     %% A leaky bucket that loses one change each millisecond: its size, and when it is empty. An
     %% announcement costs a message to each node, and gossip carries a faster burst in batches.
     size :: pos_integer(),
-    empty_at :: integer()
+    empty_at :: integer(),
+    %% whether this node keeps its channels, and the millisecond in which that was read
+    keeps_channels :: {At :: integer(), boolean()} | undefined
 }).
 
 -opaque announcer() :: #announcer{}.
@@ -60,11 +62,20 @@ new(Name, InRow) ->
 reserve(Now, Count, #announcer{size = Size, empty_at = EmptyAt} = Announcer) ->
     Level = max(0, EmptyAt - Now) + Count,
     Counted = Announcer#announcer{empty_at = Now + min(Level, Size + ?OVERFLOW)},
-    %% other nodes must not show the entries of a draining node
-    case Level =< Size andalso keeps_channels() andalso not barrel_p2p_lifecycle:is_draining() of
-        true -> {announce, Counted};
+    case Level =< Size of
+        true -> check_node(Now, Counted);
         false -> {omit, Counted}
     end.
+
+%% Reading the settings takes a call to `init', so the changes of one millisecond share it.
+check_node(Now, #announcer{keeps_channels = {Now, KeepsChannels}} = Announcer) ->
+    %% other nodes must not show the entries of a draining node
+    case KeepsChannels andalso not barrel_p2p_lifecycle:is_draining() of
+        true -> {announce, Announcer};
+        false -> {omit, Announcer}
+    end;
+check_node(Now, Announcer) ->
+    check_node(Now, Announcer#announcer{keeps_channels = {Now, keeps_channels()}}).
 
 keeps_channels() ->
     barrel_p2p_config:get(dist_gc_min_age_ms) =:= infinity orelse

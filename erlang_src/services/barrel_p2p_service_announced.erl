@@ -39,6 +39,8 @@
     status :: shown | ended,
     stamp :: stamp(),
     since :: integer(),
+    %% the announced value, while the tables have it and it is not stale
+    written = none :: binary() | none,
     %% the value that gossip has for the key, if that is a registration
     held :: binary() | none
 }).
@@ -67,7 +69,7 @@ accept(Now, Node, {ended, Key, Stamp, How}, Announced) when is_binary(Key) ->
         {#{Id := #change{status = shown, stamp = Stamp}}, withdrawn} ->
             undo(Id, removed, Announced);
         {#{Id := #change{status = shown, stamp = Stamp} = Change}, _} ->
-            {apply_end(Id, How), Announced#{Id := Change#change{status = ended}}};
+            {apply_end(Id, How), Announced#{Id := Change#change{status = ended, written = none}}};
         {#{Id := _}, _} ->
             {[], Announced};
         {#{}, withdrawn} ->
@@ -84,7 +86,7 @@ apply_event(Event, Announced) when map_size(Announced) =:= 0 ->
     {barrel_p2p_services:apply_event(Event), Announced};
 %% The gossip node reports again what it still has.
 apply_event(services_reset, Announced) ->
-    Forget = fun(_Id, Change) -> Change#change{held = none} end,
+    Forget = fun(_Id, Change) -> Change#change{held = none, written = none} end,
     {barrel_p2p_services:apply_event(services_reset), maps:map(Forget, Announced)};
 apply_event(Event, Announced) ->
     Id = {element(2, Event), element(3, Event)},
@@ -142,7 +144,7 @@ accept_registration(Now, Node, {Name, Key, Value}, Stamp, Announced) ->
     IsNew = not is_reached(Held, Stamp) andalso Stamp > barrel_p2p_services:last_ended_stamp(Node),
     case IsNew andalso (is_map_key(Id, Announced) orelse barrel_p2p_announcer:has_room(Announced)) of
         true ->
-            Change = #change{status = shown, stamp = Stamp, since = Now, held = Held},
+            Change = #change{status = shown, stamp = Stamp, since = Now, written = Value, held = Held},
             {barrel_p2p_services:apply_event({service_up, NodeName, Key, Value}), Announced#{Id => Change}};
         false ->
             {[], Announced}
@@ -179,6 +181,8 @@ find_held(Id, Name, Node, Announced) ->
 %%% Gossip
 %%%===================================================================
 
+confirm_or_hold({service_up, _, _, Value}, Id, #change{written = Value}, Announced) ->
+    {[], maps:remove(Id, Announced)};
 confirm_or_hold(Event, Id, Change, Announced) ->
     {Stamp, Value} = registration_of(Event),
     case has_caught_up(Stamp, Change) of

@@ -27,6 +27,8 @@
 -define(DISPATCHER, barrel_p2p_gossip).
 %% The dispatcher needs less for a batch of events. After this time a lookup reads what there is.
 -define(WAIT_MS, 1000).
+%% Limits the time for which the announcements of one node delay a lookup.
+-define(MAX_BATCH, 100).
 
 %%%===================================================================
 %%% API
@@ -123,7 +125,8 @@ handle_cast(Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), []) -> {noreply, []}.
-handle_info({announce, Server, Changes}, State) when is_pid(Server), length(Changes) >= 0 ->
+handle_info({announce, Server, First}, State) when is_pid(Server), length(First) >= 0 ->
+    Changes = First ++ receive_further(Server, ?MAX_BATCH),
     Marks = lists:flatmap(fun new_marks/1, Changes),
     true = ets:insert(?MARKS, Marks),
     ok = gen_server:cast(?DISPATCHER, {announced_services, node(Server), Changes, Marks}),
@@ -139,6 +142,17 @@ handle_info(Message, State) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% The announcements of a burst that have arrived share one message to the dispatcher.
+receive_further(_Server, 0) ->
+    [];
+receive_further(Server, Left) ->
+    receive
+        {announce, Server, Changes} when length(Changes) >= 0 ->
+            Changes ++ receive_further(Server, Left - 1)
+    after 0 ->
+        []
+    end.
 
 new_marks(Change) when is_binary(element(2, Change)) ->
     case barrel_p2p_term:decode_quietly(element(2, Change)) of
