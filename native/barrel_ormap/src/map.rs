@@ -76,6 +76,7 @@
 mod absences;
 mod answer;
 mod apply;
+mod awaited;
 mod check;
 mod compare;
 mod config;
@@ -317,7 +318,8 @@ impl LwwMap {
     /// Removes a key and returns true if it had a value here. Removing an unknown key writes
     /// nothing, so that such calls cannot fill the map.
     pub fn remove(&mut self, now: Now, clock: &mut Clock, key: &[u8]) -> bool {
-        let Some(old) = self.index.current(key).filter(|old| !old.is_removal()) else {
+        let current = self.view.entry(&self.index, key);
+        let Some(old) = current.filter(|old| !old.is_removal()) else {
             return false;
         };
         let hlc = clock.now_after(now.wall(), old.hlc);
@@ -370,7 +372,7 @@ impl LwwMap {
 
     /// Returns the visible value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        let entry = self.index.current(key)?;
+        let entry = self.view.entry(&self.index, key)?;
         self.view.shows(entry).then(|| entry.pair.value())
     }
 
@@ -407,8 +409,8 @@ impl LwwMap {
     }
 
     fn iter_from(&self, from: Bound<&[u8]>) -> impl Iterator<Item = &Pair> {
-        let current = self.index.current_from(from);
-        let shown = current.filter(|entry| self.view.shows(entry));
+        let entries = self.view.entries_from(&self.index, from);
+        let shown = entries.filter(|entry| self.view.shows(entry));
         shown.map(|entry| &entry.pair)
     }
 

@@ -60,8 +60,12 @@ fn heal_without_a_gap(replicas: &mut Replicas) {
     assert!(replicas.pass_until(2 * MINUTE, is_complete));
     replicas.pass(MINUTE);
     assert!(is_complete(replicas));
-    let is_gap =
-        |event: &&Event| matches!(event, Event::ServiceDown { .. } | Event::NodeDown { .. });
+    let is_gap = |event: &&Event| {
+        matches!(
+            event,
+            Event::ServiceDown { .. } | Event::NodeDown { .. } | Event::MapRemoved { .. }
+        )
+    };
     let events = replicas.net.events.values().flatten();
     assert_eq!(
         events.filter(is_gap).take(3).collect::<Vec<_>>(),
@@ -89,6 +93,17 @@ fn both_sides_keep_their_own_entries_after_their_records_have_expired() {
     replicas.partition(0..2);
     replicas.pass(Duration::from_hours(30));
     heal_without_a_gap(&mut replicas);
+}
+
+#[test]
+fn a_forgotten_side_keeps_its_values_after_the_others_have_collected_their_removals() {
+    for count in [4, 14] {
+        let mut replicas = cluster(count);
+        split_and_forget(&mut replicas);
+        replicas.pass(3 * replicas.map_config.horizon);
+        assert_eq!(replicas.map(0).stats().removals, 0);
+        heal_without_a_gap(&mut replicas);
+    }
 }
 
 #[test]

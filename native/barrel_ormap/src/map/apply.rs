@@ -342,7 +342,7 @@ impl LwwMap {
             }
             if is_due {
                 latest = latest.max(add.hlc);
-                self.renew_if_freed(&entry);
+                self.handle_freeing(&entry);
                 self.insert_entry(entry);
             } else {
                 self.park(entry);

@@ -20,6 +20,7 @@ impl LwwMap {
         self.epoch.handle_timeout(now);
         self.unpark(clock);
         self.collect();
+        self.expire_awaited();
         self.finish_update();
     }
 
@@ -31,6 +32,7 @@ impl LwwMap {
             self.epoch.poll_timeout(),
             self.ages.poll_timeout(),
             self.unpark_at(),
+            self.view.awaited.poll_timeout(),
         ];
         times.into_iter().flatten().min()
     }

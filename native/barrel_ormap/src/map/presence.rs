@@ -7,10 +7,12 @@
 //! never wins against a later write.
 //!
 //! The cluster cannot tell a VM that has ended from one that has left, or that was forgotten in a
-//! netsplit. So a VM that finds its own values freed writes them again.
+//! netsplit. So a VM that finds its own values freed writes them again. A replica that
+//! still reaches that VM shows the values meanwhile ([`super::awaited`]).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::delta::Add;
 use crate::hlc::{Clock, Now};
@@ -63,15 +65,19 @@ impl LwwMap {
         values.len() < PER_TURN
     }
 
-    /// Writes the value of this VM again that a received entry is about to free.
-    pub(super) fn renew_if_freed(&mut self, received: &Entry) {
-        if received.is_removal()
-            && received.writer() == self.me().origin
+    /// If a received entry is about to free the value of a running VM, renews that value or awaits
+    /// its renewal.
+    pub(super) fn handle_freeing(&mut self, received: &Entry) {
+        if self.config.is_presence()
+            && received.is_removal()
             && let Some(value) = self.index.current(received.key()).cloned()
-            && value.hlc == received.hlc
-            && self.is_own_presence(&value)
+            && (value.hlc, value.writer()) == (received.hlc, received.writer())
         {
-            self.append(|log, seq, now| value.rescued(log, seq, now));
+            if self.is_own_presence(&value) {
+                self.append(|log, seq, now| value.rescued(log, seq, now));
+            } else if self.find_presence(&value).is_some() {
+                self.view.awaited.insert(value, self.now.mono);
+            }
         }
     }
 
@@ -84,6 +90,38 @@ impl LwwMap {
             self.append(|log, seq, now| value.rescued(log, seq, now));
         }
         !values.is_empty()
+    }
+
+    /// Awaits the renewal of the values in `dead` whose writer has been reachable for a horizon. A
+    /// removal by the application would have arrived here before any peer could collect it.
+    pub(super) fn await_collected(&mut self, dead: &[Arc<Entry>]) {
+        let now = self.now.mono;
+        for value in dead {
+            if let Some(since) = self.find_presence(value)
+                && now.saturating_sub(since) >= self.config.horizon
+            {
+                self.view.awaited.insert(Arc::clone(value), now);
+            }
+        }
+    }
+
+    /// Hides the values that their writers have not renewed in time.
+    pub(super) fn expire_awaited(&mut self) {
+        for value in self.view.awaited.find_expired(self.now.mono) {
+            self.end_awaited(value.key());
+        }
+    }
+
+    pub(super) fn end_awaited(&mut self, key: &[u8]) {
+        self.view.track_change(&self.index, key);
+        self.view.awaited.remove(key);
+    }
+
+    /// For a visible value that its writer would renew, returns since when that writer is reachable.
+    fn find_presence(&self, entry: &Entry) -> Option<Duration> {
+        let is_shown =
+            self.config.is_presence() && self.index.is_current(entry) && self.view.shows(entry);
+        self.view.present_since(entry.writer()).filter(|_| is_shown)
     }
 
     fn is_own_presence(&self, entry: &Entry) -> bool {

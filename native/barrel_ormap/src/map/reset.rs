@@ -284,6 +284,7 @@ impl LwwMap {
         let has_moved = self.settle_stranded(from, name, set, &mut dead);
         let has_rescued = self.rescue(name, set, &mut dead);
         let has_renewed = self.renew_collected(&mut dead);
+        self.await_collected(&dead);
         let spared = self.logs_spared_for(&dead);
         for entry in &dead {
             if entry.is_removal() {

@@ -28,6 +28,7 @@ impl LwwMap {
         }
         if wins {
             self.view.track_change(&self.index, entry.key());
+            self.view.awaited.handle_winner(&entry);
             if let Some(replaced) = self.index.insert_winner(entry) {
                 self.unlink(&replaced);
             }

@@ -5,10 +5,14 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
 
 use crate::node_id::NodeId;
 use crate::pair::Pair;
 
+use super::awaited::Awaited;
 use super::entry::{Entry, LogName};
 use super::index::Index;
 use super::log::Log;
@@ -70,10 +74,12 @@ struct Pending {
 pub(super) struct View {
     /// Changes are reported. Not set while the map has no reader.
     pub(super) is_tracking: bool,
-    /// With `prune_on_peer_down`: this node and the reachable members.
-    reachable: Option<BTreeSet<NodeId>>,
+    /// With `prune_on_peer_down`: this node and the reachable members, and since when they are reachable.
+    reachable: Option<BTreeMap<NodeId, Duration>>,
     /// For [presence](super::presence): the first incarnation of each writer whose values are shown.
     first_shown: BTreeMap<NodeId, u64>,
+    /// The index has no value for their keys.
+    pub(super) awaited: Awaited,
     /// Live entries that were [rejected](LwwMap::reject).
     rejected: BTreeSet<(LogName, u64)>,
     /// Holds each key once. The caller empties it after each update.
@@ -86,8 +92,11 @@ impl View {
     pub(super) fn new(me: NodeId, config: &Config) -> Self {
         Self {
             is_tracking: true,
-            reachable: config.prune_on_peer_down.then(|| BTreeSet::from([me])),
+            reachable: config
+                .prune_on_peer_down
+                .then(|| BTreeMap::from([(me, Duration::ZERO)])),
             first_shown: BTreeMap::new(),
+            awaited: Awaited::default(),
             rejected: BTreeSet::new(),
             pending: BTreeMap::new(),
             order: BTreeMap::new(),
@@ -103,6 +112,32 @@ impl View {
         &self.rejected
     }
 
+    /// Returns the entry that decides what readers see for a key.
+    pub(super) fn entry<'a>(&'a self, index: &'a Index, key: &[u8]) -> Option<&'a Arc<Entry>> {
+        self.awaited.get(key).or_else(|| index.current(key))
+    }
+
+    /// Iterates over the current entries and the awaited values, in key order.
+    pub(super) fn entries_from<'a>(
+        &'a self,
+        index: &'a Index,
+        from: Bound<&[u8]>,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
+        let mut current = index.current_from(from).peekable();
+        let mut awaited = self.awaited.iter_from(from).peekable();
+        std::iter::from_fn(move || match (awaited.peek(), current.peek()) {
+            (Some(value), Some(entry)) if entry.key() < value.key() => current.next(),
+            (Some(_), _) => awaited.next(),
+            (None, _) => current.next(),
+        })
+    }
+
+    /// Returns since when a writer is reachable, if it has announced the map as presence.
+    pub(super) fn present_since(&self, writer: NodeId) -> Option<Duration> {
+        let since = self.reachable.as_ref()?.get(&writer)?;
+        self.first_shown.contains_key(&writer).then_some(*since)
+    }
+
     /// Returns true if the entry is visible when it is the current entry of its key.
     pub(super) fn shows(&self, entry: &Entry) -> bool {
         !entry.is_removal() && !self.hides(entry) && !self.rejected.contains(&entry.dot())
@@ -114,7 +149,7 @@ impl View {
         };
         let writer = entry.writer();
         let first = self.first_shown.get(&writer).copied().unwrap_or(0);
-        !reachable.contains(&writer) || entry.log.origin == writer && entry.log.inc < first
+        !reachable.contains_key(&writer) || entry.log.origin == writer && entry.log.inc < first
     }
 
     /// Saves the visible value of a key before an update, so that `poll_change` can compare.
@@ -139,7 +174,7 @@ impl View {
     }
 
     fn shown(&self, index: &Index, key: &[u8]) -> Option<Pair> {
-        let entry = index.current(key)?;
+        let entry = self.entry(index, key)?;
         self.shows(entry).then(|| entry.pair.clone())
     }
 
@@ -167,15 +202,16 @@ impl LwwMap {
 
     /// Marks a writer as reachable. With `prune_on_peer_down`, its values are hidden until then.
     pub fn show(&mut self, writer: NodeId) {
+        let now = self.now.mono;
         if let Some(reachable) = self.change_reachable(writer) {
-            reachable.insert(writer);
+            reachable.entry(writer).or_insert(now);
         }
     }
 
     /// Like [`LwwMap::show`], before the first reader begins. No change is reported.
     pub fn show_at_start(&mut self, writers: impl IntoIterator<Item = NodeId>) {
         if let Some(reachable) = &mut self.view.reachable {
-            reachable.extend(writers);
+            reachable.extend(writers.into_iter().map(|writer| (writer, self.now.mono)));
         }
     }
 
@@ -206,7 +242,7 @@ impl LwwMap {
     }
 
     /// Tracks the keys of a writer, and returns the set that decides whether they are shown.
-    fn change_reachable(&mut self, writer: NodeId) -> Option<&mut BTreeSet<NodeId>> {
+    fn change_reachable(&mut self, writer: NodeId) -> Option<&mut BTreeMap<NodeId, Duration>> {
         if !self.config.prune_on_peer_down || writer == self.me().origin {
             return None;
         }
@@ -215,6 +251,11 @@ impl LwwMap {
     }
 
     fn track_writer(&mut self, writer: NodeId) {
+        let awaited = self.view.awaited.iter_from(Bound::Unbounded);
+        let own = awaited.filter(|value| value.writer() == writer);
+        for value in own.cloned().collect::<Vec<_>>() {
+            self.view.track_change(&self.index, value.key());
+        }
         let logs = self.logs.open_within(Span::of_writer(writer));
         let entries = logs.flat_map(|log| log.live.values());
         for entry in entries.chain(self.moved.written_by(writer)) {
@@ -225,6 +266,10 @@ impl LwwMap {
     /// Hides this value of another node, which a validator has refused. It is still stored and
     /// forwarded. Does nothing if the key has a different value by now.
     pub fn reject(&mut self, key: &[u8], value: &[u8]) {
+        let awaited = self.view.awaited.get(key);
+        if awaited.is_some_and(|awaited| awaited.pair.value() == value) {
+            self.end_awaited(key);
+        }
         let Some(entry) = self.index.current(key) else {
             return;
         };

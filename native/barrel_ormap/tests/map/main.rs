@@ -12,6 +12,7 @@ mod history;
 mod hostile;
 mod laws;
 mod moves;
+mod presence;
 mod released;
 mod removals;
 mod replica;
