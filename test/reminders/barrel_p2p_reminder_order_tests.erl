@@ -9,7 +9,7 @@
 
 -define(QUEUES, barrel_p2p_reminder_queues).
 -define(WINDOWS, barrel_p2p_reminder_windows).
--define(OPTIONS, #{window => 32, retry_ms => 1, max_attempts => infinity}).
+-define(OPTIONS, #{window => 32, retry_ms => 1, max_attempts => infinity, quorum => none}).
 -define(BOTH, [regular, retry]).
 
 order_test_() ->

@@ -22,6 +22,7 @@ announced_test_() ->
         fun an_overdue_registration_ends_with_the_answer/0,
         fun a_withdrawn_registration_can_return/0,
         fun a_registration_ends_with_its_node_and_can_return/0,
+        fun a_registration_that_is_confirmed_after_a_reset_stays/0,
         fun an_unconfirmed_registration_expires/0,
         fun gossip_decides_after_the_expiry/0,
         fun a_stamp_makes_no_via_name_and_no_metadata/0,
@@ -78,6 +79,13 @@ a_registration_ends_with_its_node_and_can_return() ->
     {Events, Removed} = ?ANNOUNCED:remove_node(?NODE_NAME, unreachable, Announced),
     ?assertEqual([?DOWN(noconnection)], Events),
     ?assertMatch({[?REGISTERED], _}, run([{gossip, {register, 1}}], Removed)).
+
+a_registration_that_is_confirmed_after_a_reset_stays() ->
+    {_, Announced} = run([{announce, {register, 1}}]),
+    {[], Reset} = ?ANNOUNCED:apply_event(services_reset, Announced),
+    ?assertEqual({[], ?ANNOUNCED:new()}, run([{gossip, {register, 1}}], Reset)),
+    ?assertEqual([], barrel_p2p_services:apply_event(services_complete)),
+    ?assertEqual([pid(1)], barrel_p2p_services:pids(name)).
 
 an_unconfirmed_registration_expires() ->
     {_, First} = run([{announce, {register, 1}}]),
