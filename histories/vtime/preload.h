@@ -40,6 +40,9 @@ int wake_address(const void *address, int most);
 /* Lets a microsecond pass, so that a loop which polls the clock ends. */
 void charge_clock_reading(void);
 
+/* Preempts a thread that has not waited for long. */
+void charge_step(void);
+
 /* A write may wake a program that the VM has started, so `await_programs` follows each. */
 struct msghdr;
 void notice_program_start(const struct msghdr *message);

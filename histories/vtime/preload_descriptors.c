@@ -52,6 +52,8 @@ EXPORT int epoll_wait(int set, struct epoll_event *events, int most, int ms) {
 }
 
 static int poll_until(struct pollfd *entries, nfds_t length, nanos deadline) {
+    /* The auxiliary thread of ERTS polls in a loop, without a clock, while it waits for a scheduler. */
+    charge_step();
     for (;;) {
         long count = KERNEL(poll, entries, length, 0, 0);
         if (count != 0 || world->now >= deadline)

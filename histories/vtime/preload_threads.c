@@ -10,8 +10,8 @@
 
 #include "preload.h"
 
-/* A thread that never waits is preempted after this many readings of a clock. */
-enum { READINGS_PER_SLICE = 2000 };
+/* A thread that never waits is preempted after this many steps: readings of a clock, and polls. */
+enum { STEPS_PER_SLICE = 2000 };
 
 struct start {
     struct thread *thread;
@@ -20,7 +20,7 @@ struct start {
 };
 
 __thread struct thread *self;
-static int readings;
+static int steps;
 static pthread_key_t exit_key;
 static struct start starts[MAX_THREADS];
 
@@ -35,7 +35,7 @@ static void await_switch(struct thread *thread) {
 
 void wait_until(nanos deadline) {
     self->continues_at = deadline > world->now ? deadline : world->now;
-    readings = 0;
+    steps = 0;
     world_switch_to(world_advance());
     await_switch(self);
 }
@@ -67,11 +67,15 @@ int wake_address(const void *address, int most) {
     return count;
 }
 
+void charge_step(void) {
+    steps++;
+    if (steps >= STEPS_PER_SLICE)
+        sched_yield();
+}
+
 void charge_clock_reading(void) {
     world->now += MICROSECOND;
-    readings++;
-    if (readings >= READINGS_PER_SLICE)
-        sched_yield();
+    charge_step();
 }
 
 EXPORT int sched_yield(void) {
