@@ -58,7 +58,9 @@ measure bench/apps.sh cluster 100
 measure bench/apps.sh cluster 50 --full-mesh --join-only
 measure bench/apps.sh cluster 40 --millicores 6 --join-only
 
-if ra=${RA_LIBS:-$(find_ra)}; then
+ra=${RA_LIBS:-$(find_ra)}
+RA_LIBS=$ra measure bench/features.sh
+if [ -n "$ra" ]; then
     RA_LIBS=$ra measure bench/apps.sh stores
 else
     record "Left out: the Raft store. It needs RA_LIBS, or micromamba and OTP 27 or newer."

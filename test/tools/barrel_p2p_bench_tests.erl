@@ -285,3 +285,12 @@ a_percentile_is_chosen_by_nearest_rank_test() ->
     Values = lists:seq(100, 1, -1),
     ?assertEqual([50, 99, 100], [barrel_p2p_bench_cluster:percentile(P, Values) || P <- [50, 99, 100]]),
     ?assertEqual([7, 7, 7], [barrel_p2p_bench_cluster:percentile(P, [7]) || P <- [1, 50, 100]]).
+
+a_feature_is_compared_with_the_cheapest_and_the_fastest_peer_test() ->
+    Round = fun(Cost) -> [#{cost => Cost, rate => 50}, #{cost => 2, rate => 10}, #{cost => 8, rate => 100}] end,
+    Row = fun(Target) ->
+        Step = #{title => ["a", "b"], target => Target},
+        barrel_p2p_bench_feature_row:make(Step, ["ours", "cheap", "fast"], lists:map(Round, [3, 5, 4]))
+    end,
+    ?assertEqual(["ab", 4, "cheap 2.0, fast 8.0", 2.0, "1.50 to 2.50", 0.5, "cost 2: met"], Row({cost, 2})),
+    ?assertEqual(["cost 1.5: missed", "rate 8: missed"], [lists:last(Row(Target)) || Target <- [{cost, 1.5}, {rate, 8}]]).
