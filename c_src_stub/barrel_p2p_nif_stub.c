@@ -111,6 +111,7 @@
     F(map_open,               4) \
     F(map_close,              3) \
     F(map_put,                5) \
+    F(map_edit,               5) \
     F(map_recall,             6) \
     F(map_remove,             4) \
     F(map_erase,              4) \

@@ -27,14 +27,12 @@
     announced_timer :: reference() | undefined,
     %% timer of the next check while this node waits for maps
     recheck :: reference() | undefined,
-    %% for maps with a long mailbox: about this many of its messages are changes, the others are requests
-    unread = #{} :: #{Map :: non_neg_integer() => pos_integer()},
     %% maps whose changes are dropped until they call `barrel_p2p_gossip:follow/1'
     behind = #{} :: #{Map :: non_neg_integer() => []}
 }).
 
 %% Reading pauses for a receiver with a longer mailbox, because one broadcast can be 1 MiB.
-%% For a map the pause is at most ?MAP_WAIT_MS.
+%% A map counts its unread changes instead, and its pause is at most ?MAP_WAIT_MS.
 -define(SLOW_MAILBOX, 100).
 -define(MAP_WAIT_MS, 200).
 %% The changes of a map with more unread changes are dropped.
@@ -43,6 +41,8 @@
 -define(UNCONFIRMED_MS, 30000).
 %% An awaited map may be deleted, or no longer be used by any node. No event reports that.
 -define(RECHECK_MS, 1000).
+
+-define(is_map_change(Event), (is_tuple(Event) andalso (element(1, Event) =:= map_put orelse element(1, Event) =:= map_removed))).
 
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
@@ -89,8 +89,8 @@ handle_cast(Message, #state{gossip = Gossip} = State) ->
     {noreply, set_gossip(barrel_p2p_gossip:handle_cast(Message, Gossip), State)}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({next_batch, CaughtUp}, #state{unread = Unread} = State) ->
-    {noreply, read_batch(State#state{unread = maps:without(CaughtUp, Unread)})};
+handle_info(next_batch, State) ->
+    {noreply, read_batch(State)};
 handle_info({barrel_p2p_lifecycle, Effects}, State) ->
     {noreply, perform_all(Effects, State)};
 handle_info(lifecycle_timeout, State) ->
@@ -275,9 +275,19 @@ handle_events([Event | Events], Changes, State) when element(1, Event) =:= entry
 handle_events(Events, Changes, State) ->
     ok = barrel_p2p_registry:notify_changes(lists:reverse(Changes)),
     case Events of
+        [Change | _] when ?is_map_change(Change) -> handle_events(forward_changes(element(2, Change), Events, State), [], State);
         [Event | Rest] -> handle_events(Rest, [], handle_event(Event, State));
         [] -> State
     end.
+
+%% Consecutive changes of a map reach it in one message. Returns the events after them.
+forward_changes(Map, Events, #state{behind = Behind}) ->
+    {Changes, Rest} = lists:splitwith(fun(Event) -> ?is_map_change(Event) andalso element(2, Event) =:= Map end, Events),
+    case Behind of
+        #{Map := _} -> ok;
+        #{} -> ok = barrel_p2p_map_inbox:send(Map, Changes)
+    end,
+    Rest.
 
 handle_event({broadcast, Body}, State) ->
     barrel_p2p_plumtree:received(Body),
@@ -287,14 +297,14 @@ handle_event({disk, Disk}, State) ->
     State;
 handle_event(Event, State) when
     element(1, Event) =:= map_ready; element(1, Event) =:= map_unread; element(1, Event) =:= map_read;
-    element(1, Event) =:= map_limits; element(1, Event) =:= map_progress
+    element(1, Event) =:= map_limits; element(1, Event) =:= map_progress; element(1, Event) =:= map_edited
 ->
     barrel_p2p_map:forward_event(Event),
     State;
-handle_event(Change, #state{behind = Behind} = State) when
-    element(1, Change) =:= map_put; element(1, Change) =:= map_removed; element(1, Change) =:= map_damage
-->
-    _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
+handle_event({map_damage, Map, _Keys}, #state{behind = Behind} = State) when is_map_key(Map, Behind) ->
+    State;
+handle_event({map_damage, _Map, _Keys} = Event, State) ->
+    barrel_p2p_map:forward_event(Event),
     State;
 handle_event(refused_as_expired, State) ->
     update_token(refused_as_expired, State);
@@ -327,37 +337,22 @@ pass_on(Event, #state{gossip = Gossip} = State) ->
 %% Reading pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
 %% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
 %% changes, until it calls `barrel_p2p_gossip:follow/1' and requests a replay.
-schedule_batch(Events, HasEntries, #state{behind = Behind, unread = Before} = State) ->
-    Changes = maps:without(maps:keys(Behind), lists:foldl(fun count_change/2, #{}, Events)),
-    Maps = lists:filtermap(fun(Change) -> find_slow_map(Change, Before) end, maps:to_list(Changes)),
+schedule_batch(Events, HasEntries, #state{behind = Behind} = State) ->
+    Changed = lists:usort([element(2, Event) || Event <- Events, ?is_map_change(Event)]),
+    Maps = lists:filtermap(fun find_unread/1, Changed -- maps:keys(Behind)),
     FarBehind = [Map || {Map, _, Count} <- Maps, Count > ?MAX_MAP_MAILBOX],
     lists:foreach(fun(Map) -> barrel_p2p_map:forward_event({map_behind, Map}) end, FarBehind),
-    Slow = [{Map, Pid, ?MAP_WAIT_MS} || {Map, Pid, Count} <- Maps, Count > ?SLOW_MAILBOX, Count =< ?MAX_MAP_MAILBOX],
+    Slow = [{Pid, ?MAP_WAIT_MS} || {_, Pid, Count} <- Maps, Count > ?SLOW_MAILBOX, Count =< ?MAX_MAP_MAILBOX],
     Servers = [{barrel_p2p_plumtree, lists:keymember(broadcast, 1, Events)}, {barrel_p2p_entries, HasEntries}],
     %% these servers never block, so waiting for them needs no timeout
-    Busy = [{Name, Name, infinity} || {Name, true} <- Servers, mailbox_size(whereis(Name)) > ?SLOW_MAILBOX],
+    Busy = [{Name, infinity} || {Name, true} <- Servers, mailbox_size(whereis(Name)) > ?SLOW_MAILBOX],
     ok = continue_after(Slow ++ Busy),
-    Unread = maps:from_list([{Map, Count} || {Map, _, Count} <- Maps]),
-    State#state{
-        behind = maps:merge(Behind, maps:from_keys(FarBehind, [])),
-        unread = maps:merge(maps:without(maps:keys(Changes), Before), Unread)
-    }.
+    State#state{behind = maps:merge(Behind, maps:from_keys(FarBehind, []))}.
 
-count_change(Event, Counts) when element(1, Event) =:= map_put; element(1, Event) =:= map_removed ->
-    maps:update_with(element(2, Event), fun(Count) -> Count + 1 end, 1, Counts);
-count_change(_Event, Counts) ->
-    Counts.
-
-%% Thousands of writers fill a mailbox too. They must not cause a replay, which loses the order of changes.
-find_slow_map({Map, New}, Unread) ->
-    case barrel_p2p_map_sup:find_pid(Map) of
-        {ok, Pid} ->
-            case mailbox_size(Pid) of
-                Size when Size > ?SLOW_MAILBOX -> {true, {Map, Pid, min(Size, New + maps:get(Map, Unread, 0))}};
-                _ -> false
-            end;
-        error ->
-            false
+find_unread(Map) ->
+    case barrel_p2p_map_inbox:find_unread(Map) of
+        {ok, Pid, Count} -> {true, {Map, Pid, Count}};
+        error -> false
     end.
 
 mailbox_size(undefined) ->
@@ -369,19 +364,19 @@ mailbox_size(Pid) ->
     end.
 
 continue_after([]) ->
-    self() ! {next_batch, []},
+    self() ! next_batch,
     ok;
 continue_after(Readers) ->
     Server = self(),
     _ = barrel_p2p_spawn:linked(fun() ->
         %% any reply shows that the receiver has handled its earlier messages
         Now = erlang:monotonic_time(millisecond),
-        Requests = [{Id, gen_server:send_request(To, read), Ms} || {Id, To, Ms} <- Readers],
+        Requests = [{gen_server:send_request(To, read), Ms} || {To, Ms} <- Readers],
         Until = fun
             (infinity) -> infinity;
             (Ms) -> {abs, Now + Ms}
         end,
-        Replies = [{Id, gen_server:receive_response(Request, Until(Ms))} || {Id, Request, Ms} <- Requests],
-        Server ! {next_batch, [Id || {Id, {reply, _}} <- Replies]}
+        lists:foreach(fun({Request, Ms}) -> gen_server:receive_response(Request, Until(Ms)) end, Requests),
+        Server ! next_batch
     end),
     ok.

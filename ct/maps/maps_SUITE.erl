@@ -13,6 +13,8 @@
 %% Cases
 -export([
     a_write_reaches_all_nodes_and_subscribers/1,
+    a_write_loses_against_the_one_that_it_has_caused/1,
+    a_stop_right_after_a_burst_loses_nothing/1,
     a_validator_hides_invalid_remote_values/1,
     a_slow_validator_has_a_bounded_mailbox/1,
     a_restart_of_the_gossip_node_leaves_no_gap/1,
@@ -44,6 +46,8 @@ suite() ->
 all() ->
     [
         a_write_reaches_all_nodes_and_subscribers,
+        a_write_loses_against_the_one_that_it_has_caused,
+        a_stop_right_after_a_burst_loses_nothing,
         a_validator_hides_invalid_remote_values,
         a_slow_validator_has_a_bounded_mailbox,
         a_restart_of_the_gossip_node_leaves_no_gap,
@@ -84,6 +88,29 @@ a_write_reaches_all_nodes_and_subscribers(Config) ->
     Recorded = [{put, {a, key}, #{a => value}}, {put, {a, key}, changed}, {remove, {a, key}}],
     await_equal(C, {?MODULE, recorded_events, []}, Recorded).
 
+%% The second write often reaches the first node while its own is still queued.
+a_write_loses_against_the_one_that_it_has_caused(Config) ->
+    [A, B] = Nodes = start_cluster(Config, [a, b], #{}),
+    [{ok, _} = call(Node, new_map, [m]) || Node <- Nodes],
+    Keys = lists:seq(1, 3000),
+    Write = fun(Key) ->
+        ok = barrel_p2p:map_put(m, Key, cause),
+        ok = erpc:call(B, barrel_p2p, map_put, [m, Key, effect])
+    end,
+    cluster:run(A, fun() -> lists:foreach(Write, Keys) end),
+    [await_all(Node, m, [{Key, effect} || Key <- Keys]) || Node <- Nodes].
+
+a_stop_right_after_a_burst_loses_nothing(Config) ->
+    [A, B] = Nodes = start_cluster(Config, [a, b], #{}),
+    [{ok, _} = call(Node, new_map, [m]) || Node <- Nodes],
+    [ok = cluster:call(Node, barrel_p2p_map, await, [m, ?WAIT_MS]) || Node <- Nodes],
+    Keys = lists:seq(1, 5000),
+    cluster:run(A, fun() ->
+        lists:foreach(fun(Key) -> ok = barrel_p2p:map_put(m, Key, <<0:32000>>) end, Keys),
+        ok = application:stop(barrel_p2p)
+    end),
+    await_equal(B, fun() -> lists:sort(barrel_p2p:map_keys(m)) end, Keys).
+
 a_validator_hides_invalid_remote_values(Config) ->
     [A, B] = start_cluster(Config, [a, b], #{}),
     {ok, _} = call(A, new_map, [m]),
@@ -108,8 +135,8 @@ a_slow_validator_has_a_bounded_mailbox(Config) ->
     {ok, _} = call(B, new_map, [m, #{validator => {?MODULE, waits_for_gate}}]),
     Unread = fun() ->
         {ok, #{pid := Pid}} = barrel_p2p_map_sup:find(m),
-        {message_queue_len, Length} = process_info(Pid, message_queue_len),
-        Length
+        {messages, Messages} = process_info(Pid, messages),
+        lists:sum([length(Changes) || {gossip_changes, Changes} <- Messages])
     end,
     {First, More} = lists:split(1000, [{{key, N}, N} || N <- lists:seq(1, 12000)]),
     Put = fun(Pairs) -> cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- Pairs], ok end) end,
@@ -129,7 +156,8 @@ a_slow_validator_has_a_bounded_mailbox(Config) ->
     cluster:await(B, fun() -> barrel_p2p:map_keys(validated) =/= [] end, ?WAIT_MS),
     Waiting = cluster:run(B, Unread),
     ct:pal("~b changes wait", [Waiting]),
-    ?assert(Waiting > 4096 andalso Waiting < 6000),
+    %% the validator holds up a batch of at most 500 further changes
+    ?assert(Waiting > 4096 - 500 andalso Waiting < 6000),
     Seen = cluster:run(B, fun() ->
         Gate ! open,
         Remover ! {seen, self()},
@@ -162,7 +190,8 @@ a_map_on_one_node_survives_a_restart_of_the_gossip_node(Config) ->
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, fun() -> barrel_p2p:map_remove(m, {key, 1}) =:= ok end, ?WAIT_MS),
     %% trigger the timeout that otherwise fires after 30 seconds
-    Epoch = test_state:get(barrel_p2p_map_server, epoch, cluster:call(A, sys, get_state, [Map])),
+    Life = test_state:get(barrel_p2p_map_server, life, cluster:call(A, sys, get_state, [Map])),
+    Epoch = barrel_p2p_map_life:epoch(Life),
     _ = cluster:run(A, fun() -> Map ! {confirmed, Epoch} end),
     {ok, _} = call(B, new_map, [m]),
     [await_all(Node, m, tl(All)) || Node <- [B, A]].

@@ -143,7 +143,7 @@
 -export([clock_now/0, clock_step/0, hlc_now/0, hlc_update/2, cron_times/3]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
--export([map_erase/4, map_await_copies/6, map_load/3, map_flush/3]).
+-export([map_edit/5, map_erase/4, map_await_copies/6, map_load/3, map_flush/3]).
 -export([map_remove_exact/5, map_sort/4, map_stamp/4, map_marks/2, map_pursue/5, map_stats/2]).
 -export([map_absences/2, map_note_dropped/3]).
 %% One distribution channel
@@ -388,6 +388,7 @@
     %% `Map' is 64 bits of the hash of the map's name.
     | {map_put, Map :: non_neg_integer(), Key :: binary(), Value :: binary()}
     | {map_removed, Map :: non_neg_integer(), Key :: binary()}
+    | {map_edited, Map :: non_neg_integer(), Number :: pos_integer()}
     %% The entries that other nodes have of a newly opened map have arrived. Writes may be acknowledged.
     %% `map_pursue' may have another result
     | {map_progress, Map :: non_neg_integer()}
@@ -975,6 +976,15 @@ map_close(_Node, _Id, _Map) -> not_loaded().
 -spec map_put(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary(), Value :: binary()) ->
     ok | {error, busy | closed}.
 map_put(_Node, _Id, _Map, _Key, _Value) -> not_loaded().
+
+%% @doc Queues a put or a removal that cannot fail, and takes the time of its stamp. Every later request sees it. It
+%% causes no event for its key, and supersedes those before `{map_edited, Map, Number}', which may also stand for
+%% earlier numbers. `busy': only a request such as {@link map_put/5} can decide on this write.
+-spec map_edit(node_handle(), Number :: pos_integer(), Map :: non_neg_integer(), Key :: binary(), Change) ->
+    ok | {error, busy | closed}
+when
+    Change :: binary() | if_present | always.
+map_edit(_Node, _Number, _Map, _Key, _Change) -> not_loaded().
 
 %% @doc Restores a value that Erlang has cached from before a restart of the gossip node. Any other version of the key
 %% wins against it. If `Alone' is true, it is skipped when entries of other nodes have arrived since the restart.

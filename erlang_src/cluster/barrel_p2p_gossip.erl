@@ -22,7 +22,7 @@
 -export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0, refusals/0]).
--export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
+-export([write/1, request_write/3, request_handle/2, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
 -export([check_token/1, end_refusal/0]).
 %% Internal: run in the process
 -export([remove_member/3, join_contacts/1, join_all/2, search_cluster/1]).
@@ -176,6 +176,12 @@ write(Fun) ->
 request_write(Fun, Label, Requests) ->
     gen_server:send_request(?MODULE, {write, Fun}, Label, Requests).
 
+%% @doc Like {@link request_write/3}, with the reply `{ok, member | standalone, Handle}' or
+%% `{error, not_listening}'. The handle is that of the gossip node until the next output `restarted'.
+-spec request_handle(Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
+request_handle(Label, Requests) ->
+    gen_server:send_request(?MODULE, handle, Label, Requests).
+
 %% @doc Makes the hidden services visible that now fit the atom budget.
 -spec retry_services() -> ok.
 retry_services() ->
@@ -292,6 +298,10 @@ handle_call(leave, _From, #state{standalone = Standalone} = State) ->
         ok when not Standalone -> {reply, ok, update_lifecycle(leave, State)};
         Answer -> {reply, Answer, State}
     end;
+handle_call(handle, _From, #state{standalone = true} = State) ->
+    {reply, with_handle(State, fun(Handle) -> {ok, standalone, Handle} end), State};
+handle_call(handle, _From, State) ->
+    {reply, with_handle(State, fun(Handle) -> {ok, member, Handle} end), State};
 handle_call({write, Fun}, From, #state{writes = Writes, last_id = LastId} = State) ->
     Id = LastId + 1,
     case with_handle(State, fun(Handle) -> Fun(Handle, Id) end) of

@@ -379,7 +379,8 @@ set_write_guard(Guard) ->
 await_writable(Name) ->
     call(Name, {remove, barrel_p2p_canonical:encode(unknown), if_present}, infinity).
 
-%% @private Sends an event of the gossip node to its map's process. `map_behind' means that later events are dropped.
+%% @private Sends an event of the gossip node to its map's process. For changes, see {@link barrel_p2p_map_inbox}.
+%% `map_behind' means that later changes are dropped.
 -spec forward_event(barrel_p2p_nif:gossip_event() | {map_behind, Map :: non_neg_integer()}) -> ok.
 forward_event(Event) ->
     case {barrel_p2p_map_sup:find_pid(element(2, Event)), Event} of

@@ -20,7 +20,7 @@
 -export_type([keys/0, encoding/0, visible/0]).
 
 -record(keys, {
-    %% the entries of each key, newest first once sorted; for `Replay' see barrel_p2p_map_server
+    %% the entries of each key, newest first once sorted; `Replay' is an epoch of barrel_p2p_map_life
     entries = #{} :: #{barrel_p2p_map:key() => [{encoding(), visible(), Replay :: non_neg_integer()}]},
     %% `asked': the entries have not changed since the sort was requested
     undecided = #{} :: #{barrel_p2p_map:key() => asked | changed}

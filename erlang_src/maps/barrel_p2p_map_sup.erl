@@ -25,7 +25,7 @@
 
 %% API
 -export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
--export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
+-export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/4, find_inbox/1]).
 -export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0, count_hidden/1]).
 -export([is_persistent/1]).
 -export([id/1, set_synced/2, find_synced/1, set_note/3, find_note/2, renew_replicas/0, find_replica/1]).
@@ -53,7 +53,8 @@
 
 %% {{map, Name}, entry()}, {{table, Name}, ets:table(), file()}, {{id, Id}, pid()}, {{subscriber, Name, pid()}},
 %% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}, {{synced, Name}, Epoch},
-%% {{note, label(), Subject}, term()}, {gossip_node, reference()}, {loaded, true}
+%% {{note, label(), Subject}, term()}, {gossip_node, reference()}, {loaded, true},
+%% {{inbox, Id}, barrel_p2p_map_inbox:inbox()}
 -define(MAPS, barrel_p2p_maps).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
@@ -153,6 +154,7 @@ remove(Name) ->
             true = ets:delete(?MAPS, {map, Name}),
             true = ets:delete(?MAPS, {table, Name}),
             true = ets:delete(?MAPS, {id, Id}),
+            true = ets:delete(?MAPS, {inbox, Id}),
             true = ets:delete(?MAPS, {hidden, Name}),
             true = ets:delete(?MAPS, {synced, Name}),
             lists:foreach(fun delete_notes/1, [Name, Id]),
@@ -208,11 +210,15 @@ remove_subscriber(Name, Pid) ->
     ok.
 
 %% @doc Sets the process that receives the calls and events of a map.
--spec set_pid(barrel_p2p_map:name(), Id :: non_neg_integer(), pid()) -> ok.
-set_pid(Name, Id, Pid) ->
+-spec set_pid(barrel_p2p_map:name(), Id :: non_neg_integer(), pid(), barrel_p2p_map_inbox:inbox()) -> ok.
+set_pid(Name, Id, Pid, Inbox) ->
     {ok, Entry} = find(Name),
-    true = ets:insert(?MAPS, [{{map, Name}, Entry#{pid := Pid}}, {{id, Id}, Pid}]),
+    true = ets:insert(?MAPS, [{{map, Name}, Entry#{pid := Pid}}, {{id, Id}, Pid}, {{inbox, Id}, Inbox}]),
     ok.
+
+-spec find_inbox(Id :: non_neg_integer()) -> {ok, barrel_p2p_map_inbox:inbox()} | error.
+find_inbox(Id) ->
+    lookup({inbox, Id}).
 
 %% @doc Records whether a map has loaded its entries from the file.
 -spec set_file(barrel_p2p_map:name(), file()) -> ok.

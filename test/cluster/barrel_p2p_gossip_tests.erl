@@ -59,6 +59,23 @@ a_node_keeps_its_map_file_when_it_gets_a_name_test_() ->
         end)
     end}.
 
+%% The gossip node without a name is still running, and would lose the write.
+a_put_after_the_node_has_got_its_name_reaches_the_new_gossip_node_test_() ->
+    {timeout, 60, fun() ->
+        with_processes([{replicated_maps, [{met, #{}}]}], fun() ->
+            ok = barrel_p2p_map:await(met, ?WAIT_MS),
+            {ok, #{pid := Map}} = barrel_p2p_map_sup:find(met),
+            ok = sys:suspend(barrel_p2p_gossip),
+            {ok, _} = barrel_p2p_endpoint:open(member()),
+            Put = gen_server:send_request(Map, {put, barrel_p2p_term:encode(key), barrel_p2p_term:encode(1)}),
+            _ = sys:get_state(Map),
+            ok = sys:resume(barrel_p2p_gossip),
+            ?assertEqual({reply, ok}, gen_server:receive_response(Put, ?WAIT_MS)),
+            await(fun() -> is_member() end),
+            ?assertMatch([_], barrel_p2p_map_mark:select(met, barrel_p2p_map_mark:new()))
+        end)
+    end}.
+
 %% The write is queued in barrel_p2p_gossip when a new gossip node without open maps starts.
 a_write_during_a_gossip_restart_succeeds_test_() ->
     {timeout, 60, fun() ->

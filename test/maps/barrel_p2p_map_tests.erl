@@ -7,6 +7,7 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
+-export([start_vm/0, stop_vm/1, await/1]).
 %% Called in the VM under test
 -export([is_small/1, crashes/1, waits_for_gate/1, relay/2, put_bytes/3, recall_bytes/3]).
 

@@ -6,10 +6,10 @@
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use barrel_node::NodeTime;
 use barrel_node::hlc::Hlc;
+use barrel_node::{NodeTime, Now};
 use parking_lot::Mutex;
 
 /// A reading that is this close to the last one needs no lock.
@@ -54,6 +54,15 @@ impl Reading {
     /// The first stamp of that microsecond.
     pub fn stamp(self) -> Hlc {
         Hlc::at(self.time_ms(), self.micros())
+    }
+
+    /// This time for the gossip node, with its monotonic time.
+    pub(crate) fn with_mono(self, mono: Duration) -> Now {
+        Now {
+            mono,
+            wall_ms: self.time_ms(),
+            micros: self.micros(),
+        }
     }
 }
 

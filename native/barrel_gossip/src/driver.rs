@@ -27,6 +27,7 @@ use self::clock::NodeClock;
 pub(super) use self::thread::start;
 use super::announcement::Tunnels;
 use super::dials::Dials;
+use super::edits::EditQueue;
 use super::keys::NodeKeys;
 use super::map_limits::LimitWatch;
 use super::maps::{MapRequest, Opening, Page, Persistence};
@@ -73,6 +74,8 @@ pub(super) enum Input {
     Call(NodeCall, OwnedSemaphorePermit),
     /// A map request from the layer above.
     Map(MapRequest, OwnedSemaphorePermit),
+    /// The queue of edits is no longer empty.
+    Edited,
     /// The disk has read a part of a map.
     Page(Page),
     /// The disk has read a map that is to be opened.
@@ -113,6 +116,7 @@ pub(super) struct Driver {
     uncommitted: bool,
     /// The earliest time for the next commit.
     commit_at: Instant,
+    pub(super) edits: Arc<EditQueue>,
     pub(super) events: Vec<Notification>,
     pub(super) persistence: Persistence,
     limits: LimitWatch,
@@ -141,7 +145,10 @@ impl Driver {
         endpoint: &Weak<Endpoint>,
         hooks: &Arc<dyn GossipHooks>,
     ) -> Self {
-        let clock = NodeClock::new();
+        // Without `shared` the node has stopped, and its loop ends at once.
+        let edits = shared.upgrade().map(|shared| Arc::clone(&shared.edits));
+        let edits = edits.unwrap_or_default();
+        let clock = NodeClock::new(Arc::clone(&edits));
         let started_at = clock.started_at;
         let announcement = Announcement {
             addresses: settings.addresses.clone(),
@@ -188,6 +195,7 @@ impl Driver {
             housekeeping_at: started_at,
             uncommitted: false,
             commit_at: started_at,
+            edits,
             events: Vec::new(),
             persistence: Persistence::new(disk.clone(), incarnation),
             limits: LimitWatch::default(),
@@ -218,8 +226,10 @@ impl Driver {
             let more = std::iter::from_fn(|| inputs.try_recv().ok()).take(MAX_INPUTS);
             let mut has_request = false;
             for input in input.into_iter().chain(more) {
-                has_request |=
-                    matches!(input, Input::Call(..) | Input::Map(..) | Input::Stored(..));
+                if matches!(input, Input::Call(..) | Input::Map(..) | Input::Stored(..)) {
+                    has_request = true;
+                    self.apply_edits();
+                }
                 self.on_input(&shared, input);
             }
             self.uncommitted |= has_request;
@@ -236,11 +246,16 @@ impl Driver {
         let at = Instant::now();
         let is_due = self.commit_at <= at || self.node.has_only_unsent_copy_requests();
         if self.uncommitted && is_due {
-            self.uncommitted = false;
             self.commit_at = at + COMMIT_INTERVAL;
-            let now = self.now();
-            self.node.commit(now);
+            self.commit();
         }
+    }
+
+    fn commit(&mut self) {
+        self.uncommitted = false;
+        self.apply_edits();
+        let now = self.now();
+        self.node.commit(now);
     }
 
     pub(super) fn now(&self) -> Now {
@@ -341,6 +356,8 @@ impl Driver {
                 }
             }
             Input::Map(request, permit) => self.on_map_request(shared, request, permit),
+            // The edits wait for the commit, so that many share one wake-up.
+            Input::Edited => self.uncommitted = true,
             Input::Page(page) => self.on_page(page),
             Input::Loaded(opening, result, _permit) => self.on_loaded(opening, result),
             Input::Read(map, result) => self.on_read(map, result),
@@ -370,6 +387,7 @@ impl Driver {
                 Output::Event(event) => self.emit_event(event),
             }
         }
+        self.update_room();
         if let Some(shared) = self.shared.upgrade()
             && shared.inbox.put(&mut self.events, Instant::now())
         {

@@ -25,6 +25,7 @@ mod announcement;
 pub mod clock;
 mod dials;
 mod driver;
+mod edits;
 mod inbox;
 mod keys;
 mod map_limits;
@@ -43,8 +44,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Goal, Link, MapConfig, Node,
-    NodeId, Now, Pair, Progress, Request, Saved, Topic, WriteError,
+    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Edit, Event, ForgetError, Goal, Link, MapConfig,
+    Node, NodeId, Now, Pair, Progress, Request, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -62,6 +63,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 pub use self::announcement::Announcement;
 use self::announcement::Tunnels;
 use self::driver::{Input, NodeCall};
+use self::edits::EditQueue;
+pub use self::edits::NotQueued;
 use self::inbox::Inbox;
 pub use self::map_limits::MapLimit;
 use self::maps::MapRequest;
@@ -186,6 +189,14 @@ pub enum Notification {
         id: u64,
         /// The result of the write.
         result: Result<(), WriteFailure>,
+    },
+    /// The edits of a map up to this number are applied. They supersede the earlier events of their
+    /// keys, and cause none themselves.
+    EditsApplied {
+        /// The map.
+        map: Topic,
+        /// The number given to [`Gossip::edit_map`].
+        number: u64,
     },
     /// The store file became usable or unusable.
     Disk(Result<(), DiskError>),
@@ -315,6 +326,7 @@ pub struct Busy;
 struct Shared {
     inputs: mpsc::UnboundedSender<Input>,
     request_slots: Arc<tokio::sync::Semaphore>,
+    edits: Arc<EditQueue>,
     inbox: Inbox,
     /// Guards the table of gossip streams. Held only for look-ups and updates.
     peers: Mutex<PeerStreams>,
@@ -377,6 +389,7 @@ impl Gossip {
         let shared = Arc::new(Shared {
             inputs,
             request_slots: Arc::new(tokio::sync::Semaphore::new(MAX_REQUESTS)),
+            edits: Arc::default(),
             inbox: Inbox::new(),
             peers: Mutex::new(PeerStreams::new(settings.identity.public())),
             members: Mutex::default(),
@@ -564,6 +577,19 @@ impl Gossip {
     ) -> Result<(), Busy> {
         let write = Box::new(write);
         self.submit_map(MapRequest::Write { id, map, write })
+    }
+
+    /// Queues a write that cannot fail, and takes the time of its stamp. Every later request sees it.
+    /// [`Notification::EditsApplied`] follows with this number or a later one.
+    ///
+    /// # Errors
+    /// The map is persistent, not open or nearly full, the edit is invalid, or the queue is full.
+    pub fn edit_map(&self, map: Topic, number: u64, edit: Edit) -> Result<(), NotQueued> {
+        if self.0.edits.push(map, number, edit)? {
+            // Sending fails only if the node has stopped.
+            let _ = self.0.inputs.send(Input::Edited);
+        }
+        Ok(())
     }
 
     /// Runs [`Node::pursue_goal`]. The reply is [`Notification::Answered`]. For a goal that is reached,

@@ -2,6 +2,7 @@
 
 #[path = "../../barrel_quic/tests/common/mod.rs"]
 pub(crate) mod common;
+mod edits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

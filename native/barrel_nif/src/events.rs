@@ -36,6 +36,9 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             };
             (atoms::written(), id, result).encode(env)
         }
+        Notification::EditsApplied { map, number } => {
+            (atom(env, "map_edited"), map.0, number).encode(env)
+        }
         Notification::Disk(state) => (atoms::disk(), disk_state(env, state)).encode(env),
         Notification::MapUnread { map, cause } => {
             (atoms::map_unread(), map.0, text(env, cause)).encode(env)

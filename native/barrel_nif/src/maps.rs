@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_gossip::Answer;
-use barrel_node::{Goal, LwwMap, MapConfig, Mark, Node, Now, Topic, WriteError};
+use barrel_gossip::{Answer, Busy, NotQueued};
+use barrel_node::{Edit, Goal, LwwMap, MapConfig, Mark, Node, Now, Pair, Topic, WriteError};
 use rustler::{Atom, Binary, Encoder, Env, NifResult, ResourceArc, Term};
 
 use crate::args::{field, millis};
@@ -117,6 +117,32 @@ fn map_put<'a>(
     value: Binary<'a>,
 ) -> NifResult<Term<'a>> {
     write(env, &node, (id, map), (key, value), Node::map_put)
+}
+
+/// Queues a write that needs no answer. `change` is a value, `if_present` or `always`.
+#[rustler::nif]
+fn map_edit<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    number: u64,
+    map: u64,
+    key: Binary<'a>,
+    change: Term<'a>,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    let edit = match change.decode::<Binary<'a>>() {
+        Ok(value) => Edit::Put(Pair::new(&key, &value)),
+        Err(_) => match change.atom_to_string()?.as_str() {
+            "if_present" => Edit::Remove(key.as_slice().into()),
+            "always" => Edit::Erase(key.as_slice().into()),
+            _ => return Err(rustler::Error::BadArg),
+        },
+    };
+    Ok(with_gossip(env, &node, |running| {
+        let queued = running.gossip.edit_map(map, number, edit);
+        queued.map_err(|NotQueued| Busy)?;
+        Ok(atoms::ok().encode(env))
+    }))
 }
 
 #[rustler::nif]

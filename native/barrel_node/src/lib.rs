@@ -90,7 +90,7 @@ mod wire;
 
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
-pub use barrel_ormap::map::{Config as MapConfig, DamagedKeys, Limit, Mark};
+pub use barrel_ormap::map::{Config as MapConfig, DamagedKeys, Edit, Limit, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use clock_steps::NodeTime;
 pub use config::Config;

@@ -81,6 +81,7 @@ mod compare;
 mod config;
 mod damage;
 mod delta;
+mod edit;
 mod entry;
 mod epoch;
 mod expiry;
@@ -124,6 +125,7 @@ pub use compare::{Comparison, Difference};
 pub use config::Config;
 pub use damage::{DamagedEntry, DamagedKeys};
 pub use delta::{Ages, Collected, MapDelta};
+pub use edit::Edit;
 pub use entry::{Birth, LogName};
 pub use limits::Limit;
 pub use mark::Mark;
@@ -145,6 +147,16 @@ pub enum PutError {
     TooLarge,
     /// The limit on entries or bytes is reached.
     Full,
+}
+
+fn check_pair(key: &[u8], value: &[u8]) -> Result<(), PutError> {
+    if value.is_empty() {
+        Err(PutError::Empty)
+    } else if key.len() + value.len() > MAX_PAIR {
+        Err(PutError::TooLarge)
+    } else {
+        Ok(())
+    }
 }
 
 /// Counters and sizes, for metrics.
@@ -270,12 +282,16 @@ impl LwwMap {
         value: &[u8],
     ) -> Result<(), PutError> {
         self.check_put(key, value)?;
-        self.set_time(now, clock);
-        let before = self.index.current(key).map_or(Hlc::ZERO, |old| old.hlc);
-        let hlc = clock.now_after(now.wall(), before);
-        self.write(Pair::new(key, value), hlc, Vec::new());
-        self.finish_update();
+        self.put_pair(now, clock, Pair::new(key, value));
         Ok(())
+    }
+
+    fn put_pair(&mut self, now: Now, clock: &mut Clock, pair: Pair) {
+        self.set_time(now, clock);
+        let current = self.index.current(pair.key());
+        let hlc = clock.now_after(now.wall(), current.map_or(Hlc::ZERO, |old| old.hlc));
+        self.write(pair, hlc, Vec::new());
+        self.finish_update();
     }
 
     /// Restores a value that a reader has kept from a lost replica.
@@ -303,14 +319,11 @@ impl LwwMap {
     }
 
     fn check_put(&self, key: &[u8], value: &[u8]) -> Result<(), PutError> {
-        if value.is_empty() {
-            Err(PutError::Empty)
-        } else if key.len() + value.len() > MAX_PAIR {
-            Err(PutError::TooLarge)
-        } else if !self.has_room([(key, Some(key.len() + value.len()), true)].into_iter()) {
-            Err(PutError::Full)
-        } else {
+        check_pair(key, value)?;
+        if self.has_room([(key, Some(key.len() + value.len()), true)].into_iter()) {
             Ok(())
+        } else {
+            Err(PutError::Full)
         }
     }
 

@@ -1,27 +1,35 @@
 //! Gives the gossip node the time of the VM, and lets it decide on steps of the wall clock.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use barrel_node::{Node, Now};
 
-use crate::clock::{self, Reading};
+use crate::clock;
+use crate::edits::EditQueue;
 
 pub(super) struct NodeClock {
     pub(super) started_at: Instant,
     /// A step is held, and that has been logged.
     is_holding: bool,
+    edits: Arc<EditQueue>,
 }
 
 impl NodeClock {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(edits: Arc<EditQueue>) -> Self {
         Self {
             started_at: Instant::now(),
             is_holding: false,
+            edits,
         }
     }
 
+    /// The wall time stays at that of the oldest queued edit, whose stamp it would otherwise raise.
     pub(super) fn now(&self) -> Now {
-        self.to_now(clock::read())
+        // An edit that is queued after this reading has a later time.
+        let reading = clock::read();
+        let reading = self.edits.oldest().unwrap_or(reading);
+        reading.with_mono(self.started_at.elapsed())
     }
 
     /// Reports a step of the wall clock to the gossip node, and follows it if it is confirmed.
@@ -30,7 +38,8 @@ impl NodeClock {
         let reading = clock::read();
         let step_ms = reading.step_ms;
         self.log_change(step_ms);
-        if node.handle_clock_step(self.to_now(reading), step_ms) {
+        let now = reading.with_mono(self.started_at.elapsed());
+        if node.handle_clock_step(now, step_ms) {
             clock::follow(step_ms);
             self.check_step(node);
             // The timers of parked entries are those of the earlier time.
@@ -49,14 +58,6 @@ impl NodeClock {
             _ => {}
         }
         self.is_holding = step_ms != 0;
-    }
-
-    fn to_now(&self, reading: Reading) -> Now {
-        Now {
-            mono: self.started_at.elapsed(),
-            wall_ms: reading.time_ms(),
-            micros: reading.micros(),
-        }
     }
 }
 

@@ -229,6 +229,10 @@ impl Driver {
             frames.push(Bytes::from(frame));
         });
         let more = taken.is_ok() && !frames.is_empty();
+        // Only edits that are queued by now can have caused these frames.
+        if !frames.is_empty() {
+            self.apply_edits();
+        }
         let now = self.now();
         for frame in frames.into_iter().filter(|frame| !frame.is_empty()) {
             #[cfg(feature = "faults")]
@@ -278,6 +282,8 @@ impl Driver {
 
     /// Saves the state and closes all links after their queued frames are sent.
     pub(super) fn close_all(&mut self) {
+        self.commit();
+        self.process_outputs();
         self.persistence
             .save_at_shutdown(&self.node.saved(self.clock.now()));
         for entry in std::mem::take(&mut self.links).into_values() {

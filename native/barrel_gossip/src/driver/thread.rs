@@ -106,6 +106,7 @@ async fn run_with_restarts(
         if result.is_ok() {
             return driver.close_all();
         }
+        driver.edits.clear();
         driver.reset_all(Code::Internal);
         incarnation = incarnation.max(driver.node.record().claims().incarnation) + 1;
         let reached = driver.node.clock().latest().wall_time().saturating_add(1);

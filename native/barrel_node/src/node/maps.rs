@@ -11,7 +11,7 @@ use std::time::Duration;
 use barrel_members::Claim;
 use barrel_ormap::LwwMap;
 use barrel_ormap::hlc::Clock;
-use barrel_ormap::map::{self, PutError};
+use barrel_ormap::map::{self, Edit, PutError};
 use bytes::Bytes;
 
 use super::Node;
@@ -231,6 +231,17 @@ impl Node {
         value: &[u8],
     ) -> Result<(), WriteError> {
         self.write_map(now, map, |store, clock| store.put(now, clock, key, value))
+    }
+
+    /// Applies writes that the application already shows, each at the time when it was made. No event
+    /// reports them, and those of a closed map are dropped. See [`LwwMap::apply_edit`].
+    pub fn apply_edits(&mut self, now: Now, edits: impl IntoIterator<Item = (Now, Topic, Edit)>) {
+        for (made_at, map, edit) in edits {
+            if let Some(store) = self.stores.maps.get_mut(&map) {
+                store.apply_edit(made_at, &mut self.clock, edit);
+            }
+        }
+        self.pump(now);
     }
 
     /// Restores a value that a reader has kept from before the gossip node restarted. Any other

@@ -259,7 +259,9 @@ impl LwwMap {
         new.map(|add| {
             // A removal is kept even if it loses.
             let removal = add.pair.value().is_empty();
-            let old = self.index.current(add.pair.key()).filter(|_| removal);
+            let old = removal
+                .then(|| self.index.current(add.pair.key()))
+                .flatten();
             let wins = old.is_none_or(|old| old.hlc < add.hlc);
             let counts = wins && clock.accepts(self.now.wall_ms, add.hlc);
             let size = (!removal).then(|| add.pair.bytes());

@@ -99,6 +99,12 @@ impl LwwMap {
         });
     }
 
+    /// Whether this many further values, with these bytes in all, fit within the limits.
+    pub fn has_room_for(&self, entries: usize, bytes: usize) -> bool {
+        self.index.len() - self.removals.len() + entries <= self.config.max_entries
+            && self.index.bytes() - self.removals.bytes() + bytes <= self.config.max_bytes
+    }
+
     /// Returns true if these entries fit within the limits.
     ///
     /// Each item is the key, the size (`None` for a removal), and whether the entry replaces the

@@ -20,6 +20,9 @@ impl LwwMap {
         if !wins && !entry.is_removal() {
             return false;
         }
+        if wins {
+            self.view.track_change(&entry.pair, current);
+        }
         let entry = Arc::new(entry);
         self.link(&entry);
         if entry.is_removal() {
@@ -27,7 +30,6 @@ impl LwwMap {
             self.ages.insert(&entry, &mut self.unsaved);
         }
         if wins {
-            self.view.track_change(&self.index, entry.key());
             if let Some(replaced) = self.index.insert_winner(entry) {
                 self.unlink(&replaced);
             }
@@ -57,8 +59,9 @@ impl LwwMap {
         if self.logs.entry(*entry.log, entry.seq).is_none() {
             return;
         }
-        if self.index.is_current(entry) {
-            self.view.track_change(&self.index, entry.key());
+        let current = self.index.current(entry.key());
+        if current.is_some_and(|current| current.dot() == entry.dot()) {
+            self.view.track_change(&entry.pair, current);
         }
         self.index.remove(entry);
         if entry.is_removal() {

@@ -5,6 +5,7 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::node_id::NodeId;
 use crate::pair::Pair;
@@ -117,30 +118,27 @@ impl View {
         !reachable.contains(&writer) || entry.log.origin == writer && entry.log.inc < first
     }
 
-    /// Saves the visible value of a key before an update, so that `poll_change` can compare.
-    pub(super) fn track_change(&mut self, index: &Index, key: &[u8]) {
+    /// Saves the visible value of the key of `pair` before an update, so that `poll_change` can compare.
+    /// `current` is the entry that the key has.
+    pub(super) fn track_change(&mut self, pair: &Pair, current: Option<&Arc<Entry>>) {
         if !self.is_tracking {
             return;
         }
         let number = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
-        let reported = match self.pending.remove(key) {
-            Some(earlier) => {
+        let reported = self.shown(current);
+        let pending = self.pending.entry(Key(pair.clone()));
+        pending
+            .and_modify(|earlier| {
                 self.order.remove(&earlier.number);
-                earlier.reported
-            }
-            None => self.shown(index, key),
-        };
-        let key = match index.current(key) {
-            Some(entry) => Key(entry.pair.clone()),
-            None => Key(Pair::new(key, &[])),
-        };
-        self.order.insert(number, key.clone());
-        self.pending.insert(key, Pending { number, reported });
+                earlier.number = number;
+            })
+            .or_insert(Pending { number, reported });
+        self.order.insert(number, Key(pair.clone()));
     }
 
-    fn shown(&self, index: &Index, key: &[u8]) -> Option<Pair> {
-        let entry = index.current(key)?;
-        self.shows(entry).then(|| entry.pair.clone())
+    fn shown(&self, current: Option<&Arc<Entry>>) -> Option<Pair> {
+        let entry = current.filter(|entry| self.shows(entry))?;
+        Some(entry.pair.clone())
     }
 
     fn poll_change(&mut self, index: &Index) -> Option<Change> {
@@ -148,7 +146,7 @@ impl View {
             let (_, Key(pair)) = self.order.pop_first()?;
             let key = pair.key();
             let reported = self.pending.remove(key)?.reported;
-            match self.shown(index, key) {
+            match self.shown(index.current(key)) {
                 shown if shown == reported => {}
                 Some(pair) => return Some(Change::Put(pair)),
                 None => return Some(Change::Removed { key: key.into() }),
@@ -218,7 +216,8 @@ impl LwwMap {
         let logs = self.logs.open_within(Span::of_writer(writer));
         let entries = logs.flat_map(|log| log.live.values());
         for entry in entries.chain(self.moved.written_by(writer)) {
-            self.view.track_change(&self.index, entry.key());
+            let current = self.index.current(entry.key());
+            self.view.track_change(&entry.pair, current);
         }
     }
 
@@ -229,7 +228,7 @@ impl LwwMap {
             return;
         };
         if entry.pair.value() == value && entry.writer() != self.me().origin {
-            self.view.track_change(&self.index, key);
+            self.view.track_change(&entry.pair, Some(entry));
             self.view.rejected.insert(entry.dot());
         }
     }
