@@ -113,8 +113,10 @@ impl LwwMap {
     }
 
     pub(super) fn end_awaited(&mut self, key: &[u8]) {
-        self.view.track_change(&self.index, key);
-        self.view.awaited.remove(key);
+        if let Some(value) = self.view.awaited.get(key).cloned() {
+            self.view.track_change(&value.pair, self.index.current(key));
+            self.view.awaited.remove(key);
+        }
     }
 
     /// For a visible value that its writer would renew, returns since when that writer is reachable.

@@ -152,29 +152,26 @@ impl View {
         !reachable.contains_key(&writer) || entry.log.origin == writer && entry.log.inc < first
     }
 
-    /// Saves the visible value of a key before an update, so that `poll_change` can compare.
-    pub(super) fn track_change(&mut self, index: &Index, key: &[u8]) {
+    /// Saves the visible value of the key of `pair` before an update, so that `poll_change` can compare.
+    /// `current` is the entry that the key has.
+    pub(super) fn track_change(&mut self, pair: &Pair, current: Option<&Arc<Entry>>) {
         if !self.is_tracking {
             return;
         }
         let number = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
-        let reported = match self.pending.remove(key) {
-            Some(earlier) => {
+        let reported = self.shown(pair.key(), current);
+        let pending = self.pending.entry(Key(pair.clone()));
+        pending
+            .and_modify(|earlier| {
                 self.order.remove(&earlier.number);
-                earlier.reported
-            }
-            None => self.shown(index, key),
-        };
-        let key = match index.current(key) {
-            Some(entry) => Key(entry.pair.clone()),
-            None => Key(Pair::new(key, &[])),
-        };
-        self.order.insert(number, key.clone());
-        self.pending.insert(key, Pending { number, reported });
+                earlier.number = number;
+            })
+            .or_insert(Pending { number, reported });
+        self.order.insert(number, Key(pair.clone()));
     }
 
-    fn shown(&self, index: &Index, key: &[u8]) -> Option<Pair> {
-        let entry = self.entry(index, key)?;
+    fn shown(&self, key: &[u8], current: Option<&Arc<Entry>>) -> Option<Pair> {
+        let entry = self.awaited.get(key).or(current)?;
         self.shows(entry).then(|| entry.pair.clone())
     }
 
@@ -183,7 +180,7 @@ impl View {
             let (_, Key(pair)) = self.order.pop_first()?;
             let key = pair.key();
             let reported = self.pending.remove(key)?.reported;
-            match self.shown(index, key) {
+            match self.shown(key, index.current(key)) {
                 shown if shown == reported => {}
                 Some(pair) => return Some(Change::Put(pair)),
                 None => return Some(Change::Removed { key: key.into() }),
@@ -254,12 +251,14 @@ impl LwwMap {
         let awaited = self.view.awaited.iter_from(Bound::Unbounded);
         let own = awaited.filter(|value| value.writer() == writer);
         for value in own.cloned().collect::<Vec<_>>() {
-            self.view.track_change(&self.index, value.key());
+            let current = self.index.current(value.key());
+            self.view.track_change(&value.pair, current);
         }
         let logs = self.logs.open_within(Span::of_writer(writer));
         let entries = logs.flat_map(|log| log.live.values());
         for entry in entries.chain(self.moved.written_by(writer)) {
-            self.view.track_change(&self.index, entry.key());
+            let current = self.index.current(entry.key());
+            self.view.track_change(&entry.pair, current);
         }
     }
 
@@ -274,7 +273,7 @@ impl LwwMap {
             return;
         };
         if entry.pair.value() == value && entry.writer() != self.me().origin {
-            self.view.track_change(&self.index, key);
+            self.view.track_change(&entry.pair, Some(entry));
             self.view.rejected.insert(entry.dot());
         }
     }
