@@ -120,8 +120,8 @@
     host :: history_world:host(),
     began :: integer(),
     ended :: integer(),
-    %% the disks that have it at its end
-    copies :: 0..2
+    %% the disks that have it at its end; `never' in a map without `persist'
+    copies :: 0..2 | never
 }).
 
 %% One attempt of a job or a reminder.

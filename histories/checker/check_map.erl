@@ -79,8 +79,12 @@ judge_read(
 list_binding(IsOwed, Writes, History) ->
     [Write || #request{result = ok} = Write <- Writes, IsOwed(to_write(Write, History))].
 
-to_write(#request{action = local_put} = Write, _History) -> check_spread:to_write(Write, 1);
-to_write(Write, #history{plan = Plan}) -> check_spread:to_write(Write, history_plan:copies(Plan)).
+to_write(#request{action = Action} = Write, #history{plan = Plan} = History) ->
+    case {check_history:has(no_persist, History), Action} of
+        {true, _} -> check_spread:to_write(Write, never);
+        {false, local_put} -> check_spread:to_write(Write, 1);
+        {false, _} -> check_spread:to_write(Write, history_plan:copies(Plan))
+    end.
 
 is_current(Value, Writes, Binding, History) ->
     Stands = fun(Write) ->

@@ -40,7 +40,7 @@
 %%%===================================================================
 
 %% @doc Returns the write of a request that has waited for this many disks.
--spec to_write(#request{}, Copies :: 0..2) -> #write{}.
+-spec to_write(#request{}, Copies :: 0..2 | never) -> #write{}.
 to_write(#request{host = Host, began = Began, ended = Ended}, Copies) ->
     #write{host = Host, began = Began, ended = Ended, copies = Copies}.
 
@@ -139,7 +139,7 @@ outlasts_outage(#write{host = Writer, began = Began, ended = Ended}, Targets, Ms
 
 %% A stop of all nodes at once loses nothing, also if they are killed in it. The cold start waits for
 %% each disk that may have the last writes, unless it gives up after a minute.
-outlasts_stop_of_all(#write{copies = 0}, _Source, _Targets, _Ms, _History) ->
+outlasts_stop_of_all(#write{copies = Copies}, _Source, _Targets, _Ms, _History) when Copies =:= 0; Copies =:= never ->
     false;
 outlasts_stop_of_all(_Write, #life{stops = Stops}, _Targets, Ms, _History) when Stops > Ms ->
     false;
@@ -190,6 +190,8 @@ search([{Since, Life} | Queue], Visited, #search{write = Write, targets = Target
         search(Open, [Life | Visited], Search, History).
 
 %% A VM that is killed keeps only what it has committed.
+list_heirs(_Life, #write{copies = never}, _History) ->
+    [];
 list_heirs(#life{host = Host, disk = Disk, to = Exit}, Write, History) ->
     #write{host = Writer, began = Began, ended = Ended, copies = Copies} = Write,
     Committed = Ended + ?SPREAD_MS,

@@ -135,7 +135,7 @@ choose_hosts(_Founding, Size, Needs) ->
     end.
 
 choose_features(Size, Founding, Needs) ->
-    Work = history_plan:features() -- [merge, cron, sleep, partial_mesh, pods],
+    Work = history_plan:features() -- [merge, no_persist, cron, sleep, partial_mesh, pods],
     Stores = sample(2, [map_entities, map_entities, raft_entities, database_entities, jobs, map]),
     Needed = [Need || Need <- Needs, lists:member(Need, [large, cron | Work])],
     Chosen = lists:usort(Needed ++ Stores ++ sample(pick([1, 3, 6]), Work)),
@@ -149,6 +149,8 @@ choose_features(Size, Founding, Needs) ->
     lists:usort(Allowed ++ (Options -- Unwanted) ++ pick([[], [], [], [], [], [], [large]])).
 
 choose_options(jobs) -> pick([[], [cron], [cron]]);
+%% With jobs, the nodes still need their disks and voters.
+choose_options(map) -> pick([[], [], [no_persist, jobs]]);
 choose_options(map_entities) -> pick([[], [merge]]);
 choose_options(pods) -> [pods, map_entities];
 choose_options(absent_contact) -> [map_entities];

@@ -36,7 +36,7 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
     Library = library(Build),
     Libraries = {"ERL_LIBS", lists:join(":", [Library | list_dependencies(Features)])},
     Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
-    OfFeatures = [Setting || Feature <- Features, Setting <- settings(Feature, Build)],
+    OfFeatures = [Setting || Feature <- Features, Setting <- settings(Feature, Features, Build)],
     Settings = [{mode, production} | port(Lacks)] ++ OfFeatures,
     Flags = [
         ["-sname ", atom_to_list(Name), " -setcookie ", ?COOKIE],
@@ -97,7 +97,7 @@ args_file(Features) ->
         false -> "barrel_p2p_drop_in.args"
     end.
 
-settings(map, _Build) -> [{replicated_maps, [{prices, #{persist => true}}]}];
-settings(names, released) -> [{name_conflict, oldest}];
-settings(sleep, _Build) -> [{active_size, 3}, {small_cluster_size, 0}, {dist_sleep_ms, 1000}];
-settings(_Feature, _Build) -> [].
+settings(map, Features, _Build) -> [{replicated_maps, [{prices, #{persist => not lists:member(no_persist, Features)}}]}];
+settings(names, _Features, released) -> [{name_conflict, oldest}];
+settings(sleep, _Features, _Build) -> [{active_size, 3}, {small_cluster_size, 0}, {dist_sleep_ms, 1000}];
+settings(_Feature, _Features, _Build) -> [].

@@ -15,7 +15,7 @@
 -export_type([feature/0, version/0, id/0]).
 
 -type feature() ::
-    shop_lists:kind() | merge | map | jobs | cron | reminders | messages | groups | names
+    shop_lists:kind() | merge | map | no_persist | jobs | cron | reminders | messages | groups | names
     | streams | sleep | partial_mesh | pods.
 
 -type version() :: current | released | client | init_crashes | continue_crashes | init_hangs.

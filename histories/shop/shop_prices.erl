@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The requests to the persistent map `prices'. The value of a key is the id of its last write.
+%%% @doc The requests to the map `prices'. The value of a key is the id of its last write.
 -module(shop_prices).
 
 %% API
@@ -25,7 +25,11 @@ request() ->
 
 -spec write(put | local_put | remove, Key :: pos_integer()) -> {shop:id(), term()}.
 write(Action, Key) ->
-    Options = #{copies => shop:setting(copies)},
+    Options =
+        case shop:has(no_persist) of
+            true -> #{};
+            false -> #{copies => shop:setting(copies)}
+        end,
     Write =
         case Action of
             put -> fun(Id) -> barrel_p2p_map:put(prices, Key, Id, Options) end;
