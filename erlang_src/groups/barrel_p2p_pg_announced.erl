@@ -26,7 +26,8 @@
 -type order() :: barrel_p2p_pg_order:order().
 
 -record(announced, {
-    unconfirmed = #{} :: #{{node(), id()} => {join | leave, Member :: pid(), Since :: integer()}},
+    %% `ended' is a join that was undone after a question. The order still awaits its leave.
+    unconfirmed = #{} :: #{{node(), id()} => {join | leave | ended, Member :: pid(), Since :: integer()}},
     %% the scopes that the caller monitors
     scopes = #{} :: #{pid() => []}
 }).
@@ -49,7 +50,7 @@ accept(Now, Scope, Changes, Order, Announced) ->
     {Due, NewOrder, Accepted} = lists:foldl(Accept, {[], Order, Monitored}, Changes),
     {{events, lists:reverse(Due)}, NewOrder, Accepted}.
 
-%% @doc Returns an update of the registry without the joins whose leave was announced.
+%% @doc Returns an update of the registry without the changes that announcements have applied.
 -spec confirm(barrel_p2p_entries:update(), announced()) ->
     {barrel_p2p_entries:update(), announced()}.
 confirm(Update, #announced{unconfirmed = Unconfirmed} = Announced) when
@@ -117,28 +118,28 @@ monitor_scope(Scope, #announced{scopes = Scopes} = Announced) ->
 
 accept_change(Now, Node, {Number, Id, Member, Value}, {Due, Order, Announced}) ->
     #announced{unconfirmed = Unconfirmed} = Announced,
+    {Verb, Event} = to_event(Node, Number, Id, Value),
     HasRoom = barrel_p2p_announcer:has_room(Unconfirmed),
-    case HasRoom andalso barrel_p2p_pg_order:is_next(Node, Number, Id, Order) of
-        true ->
-            Update = {events, [{put, Node, Id, Value}]},
-            {{events, Events}, NewOrder} = barrel_p2p_pg_order:apply_update(Now, Update, Order),
-            Added = Unconfirmed#{{Node, Id} => {verb(Number, Id), Member, Now}},
+    case HasRoom andalso barrel_p2p_pg_order:apply_next(Now, Number, Event, Order) of
+        {Events, NewOrder} ->
+            Added = Unconfirmed#{{Node, Id} => {Verb, Member, Now}},
             {lists:reverse(Events, Due), NewOrder, Announced#announced{unconfirmed = Added}};
-        false ->
+        _FullOrNotNext ->
             {Due, Order, Announced}
     end.
 
-verb(Id, Id) -> join;
-verb(_Number, _Id) -> leave.
+to_event(Node, Id, Id, Membership) -> {join, {put, Node, Id, Membership}};
+to_event(Node, _Number, Id, _Note) -> {leave, {leave, Node, Id}}.
 
 confirm_event({put, Node, Id, Value} = Put, {Kept, Unconfirmed}) ->
     case maps:take({Node, Id}, Unconfirmed) of
-        {{join, _, _}, Rest} ->
-            {[Put | Kept], Rest};
-        {{leave, _, _}, Rest} ->
-            case barrel_p2p_pg_order:is_note(Id, Value) of
-                true -> {[Put | Kept], Rest};
-                false -> {Kept, Unconfirmed}
+        {{Verb, _, _}, Rest} ->
+            case {Verb, barrel_p2p_pg_order:is_note(Id, Value)} of
+                {join, false} -> {Kept, Rest};
+                {leave, true} -> {Kept, Rest};
+                {_, true} -> {[Put | Kept], Rest};
+                %% the join of a membership that has ended
+                {_, false} -> {Kept, Unconfirmed}
             end;
         error ->
             confirm_withdrawn(Node, Id, {[Put | Kept], Unconfirmed})
@@ -161,11 +162,11 @@ add_question({Node, Id}, Member, Questions) ->
     Question = maps:get(Node, Questions, #{}),
     Questions#{Node => Question#{Member => [Id | maps:get(Member, Question, [])]}}.
 
-%% Gossip may still bring the join, so the change stays unconfirmed, as a leave.
+%% Gossip may still bring the join, so the change stays unconfirmed.
 end_join({Node, Id} = Key, {Leaves, Unconfirmed}) ->
     case Unconfirmed of
         #{Key := {join, Member, Since}} ->
-            {[{leave, Node, Id} | Leaves], Unconfirmed#{Key := {leave, Member, Since}}};
+            {[{leave, Node, Id} | Leaves], Unconfirmed#{Key := {ended, Member, Since}}};
         _ ->
             {Leaves, Unconfirmed}
     end.

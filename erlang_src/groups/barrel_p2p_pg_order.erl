@@ -13,9 +13,9 @@
 -module(barrel_p2p_pg_order).
 
 %% API
--export([first_number/0, leave_note/2, is_note/2, new/0, is_next/4, apply_update/3, handle_timeout/2, deadline/1]).
+-export([first_number/0, leave_note/2, is_note/2, new/0, apply_next/4, apply_update/3, handle_timeout/2, deadline/1]).
 
--export_type([order/0, update/0]).
+-export_type([order/0, event/0, update/0]).
 
 -type id() :: barrel_p2p_entries:id().
 %% `leave' stands for a leave note. After `remove' the process may still be a member on its node.
@@ -66,14 +66,24 @@ is_note(Id, Value) ->
 new() ->
     #{}.
 
-%% @doc Whether a change of the entry `Id' is the next one to report. A run of a node begins with
-%% any join.
--spec is_next(node(), Number :: id(), id(), order()) -> boolean().
-is_next(Node, Number, Id, Order) ->
-    case find_log(Node, Id, Order) of
-        #log{new = true} -> Number =:= Id;
-        #log{next = Next} -> Number =:= Next
+%% @doc Applies a join or a leave only if it is the next change to report, and returns the changes
+%% that are then due. A run of a node begins with any join.
+-spec apply_next(Now :: integer(), Number :: id(), event(), order()) -> {[event()], order()} | not_next.
+apply_next(Now, Number, Event, Order) ->
+    Node = element(2, Event),
+    Id = element(3, Event),
+    Log = find_log(Node, Id, Order),
+    case is_next(Number, Id, Log) of
+        true ->
+            Added = add_change({Number, Event}, {[], Log}),
+            {Due, Stored} = store(Node, finish_log(Now, Added), Order),
+            {lists:reverse(Due), Stored};
+        false ->
+            not_next
     end.
+
+is_next(Number, Id, #log{new = true}) -> Number =:= Id;
+is_next(Number, _Id, #log{next = Next}) -> Number =:= Next.
 
 %% @doc Returns an update that has the changes that are due, in their order, and no notes.
 -spec apply_update(Now :: integer(), barrel_p2p_entries:update(), order()) -> {update(), order()}.
@@ -188,13 +198,16 @@ flush({Due, #log{waiting = Waiting}}) ->
     {lists:reverse(Events, Due), #log{next = lists:last(Numbers) + 1, new = false}}.
 
 finish(Now, {Events, Before}) ->
-    Finish = fun
-        (Node, #log{new = New, deadline = Deadline} = Log, {Due, Order}) when New; Deadline =< Now ->
-            store(Node, flush({Due, Log}), Order);
-        (Node, #log{waiting = Waiting, deadline = infinity} = Log, {Due, Order}) when map_size(Waiting) > 0 ->
-            {Due, Order#{Node := Log#log{deadline = Now + ?GAP_MS}}};
-        (_Node, _Log, Unchanged) ->
-            Unchanged
+    Finish = fun(Node, Log, {Due, Order}) ->
+        {AllDue, Finished} = finish_log(Now, {Due, Log}),
+        {AllDue, Order#{Node := Finished}}
     end,
     {Due, Order} = maps:fold(Finish, {Events, Before}, Before),
     {{events, lists:reverse(Due)}, Order}.
+
+finish_log(Now, {Due, #log{new = New, deadline = Deadline} = Log}) when New; Deadline =< Now ->
+    flush({Due, Log});
+finish_log(Now, {Due, #log{waiting = Waiting, deadline = infinity} = Log}) when map_size(Waiting) > 0 ->
+    {Due, Log#log{deadline = Now + ?GAP_MS}};
+finish_log(_Now, Unchanged) ->
+    Unchanged.

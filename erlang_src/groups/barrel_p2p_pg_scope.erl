@@ -36,8 +36,10 @@
     exited = queue:new() :: queue:queue(pid()),
     %% the joins that wait for the registry, by the number of their first entry
     joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}], Attempt :: first | last}},
-    %% the entries that are leave notes, by the timer that removes them
-    notes = #{} :: #{reference() => [id()]},
+    %% the entries that are leave notes, oldest first
+    notes = queue:new() :: queue:queue({ExpiresAt :: integer(), [id()]}),
+    %% runs while there are notes
+    notes_timer :: reference() | undefined,
     announcer :: barrel_p2p_announcer:announcer(),
     announced = barrel_p2p_pg_announced:new() :: barrel_p2p_pg_announced:announced(),
     %% runs while announcements of other nodes are unconfirmed
@@ -67,6 +69,8 @@
 -define(LAST_CHANGE, 3).
 %% How long a leave note stays: longer than other nodes wait for a missing change.
 -define(NOTE_MS, 2000).
+%% A note may stay this much longer, so that many share a timer and a batch of removals.
+-define(NOTE_SLACK_MS, (?NOTE_MS div 10)).
 %% An incomplete message waits at least this long for its next fragment, which the tree may have to request again.
 -define(FRAGMENT_MS, 30000).
 %% How often retained memberships are checked.
@@ -218,11 +222,11 @@ handle_info({which_ended, Scope, Question}, #state{local = Local} = State) when 
 handle_info({ended, Node, Ids}, #state{announced = Announced} = State) ->
     {noreply, undo_announced(barrel_p2p_pg_announced:handle_ended(Node, Ids, Announced), State)};
 %% Notes take room in the registry, so they are removed early for a second attempt.
-handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = Joining, notes = Notes} = State) when
+handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = Joining} = State) when
     element(4, map_get(Tag, Joining)) =:= first
 ->
     {{From, Group, Members, first}, Rest} = maps:take(Tag, Joining),
-    Emptied = remove_notes(maps:keys(Notes), State#state{joining = Rest}),
+    Emptied = remove_notes(infinity, State#state{joining = Rest}),
     {noreply, start_join(From, Group, [Pid || {_, Pid} <- Members], last, Emptied)};
 handle_info({barrel_p2p_entries_written, Tag, Result}, #state{joining = Joining} = State) when is_map_key(Tag, Joining) ->
     {noreply, finish_join(Tag, Result, State)};
@@ -245,8 +249,9 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{subscription = {_,
     {noreply, subscribe(lists:foldl(Finish, State#state{subscription = undefined}, lists:sort(maps:keys(Joining))))};
 handle_info(subscribe, #state{subscription = undefined} = State) ->
     {noreply, subscribe(State)};
-handle_info({timeout, Timer, remove_notes}, State) ->
-    {noreply, remove_notes([Timer], State)};
+handle_info({timeout, Timer, notes}, #state{notes_timer = Timer} = State) ->
+    Removed = remove_notes(barrel_p2p_time:now_ms(), State#state{notes_timer = undefined}),
+    {noreply, schedule_notes(Removed)};
 handle_info({timeout, Timer, order}, #state{order_timer = Timer, order = Order} = State) ->
     {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(barrel_p2p_time:now_ms(), Order), State#state{order_timer = undefined})};
 handle_info({timeout, Timer, retained}, #state{retained_timer = Timer, remote = Remote} = State) ->
@@ -347,8 +352,8 @@ write_notes(_Memberships, #state{subscription = undefined} = State) ->
 write_notes(Memberships, #state{subscription = {Subscription, _}, notes = Notes} = State) ->
     Changes = [new_leave(Membership, State) || Membership <- Memberships],
     ok = barrel_p2p_entries:set(Subscription, [{Id, Note} || {_, Id, _, Note} <- Changes]),
-    Timer = erlang:start_timer(?NOTE_MS, self(), remove_notes),
-    announce(Changes, State#state{notes = Notes#{Timer => [Id || {Id, _, _} <- Memberships]}}).
+    Written = {barrel_p2p_time:now_ms() + ?NOTE_MS, [Id || {Id, _, _} <- Memberships]},
+    announce(Changes, schedule_notes(State#state{notes = queue:in(Written, Notes)})).
 
 new_leave({Id, Group, Pid}, State) ->
     Number = next_number(State),
@@ -367,10 +372,32 @@ announce(Changes, #state{announcer = Announcer} = State) ->
 encode_change({Number, Id, Member, Value}) ->
     {Number, Id, Member, barrel_p2p_term:encode(Value)}.
 
-remove_notes(Timers, #state{notes = Notes} = State) ->
-    Ids = lists:append(maps:values(maps:with(Timers, Notes))),
-    _ = [barrel_p2p_entries:remove(Subscription, Ids) || {Subscription, _} <- [State#state.subscription]],
-    State#state{notes = maps:without(Timers, Notes)}.
+schedule_notes(#state{notes_timer = undefined, notes = Notes} = State) ->
+    case queue:peek(Notes) of
+        {value, {ExpiresAt, _Ids}} ->
+            Timer = erlang:start_timer(ExpiresAt + ?NOTE_SLACK_MS, self(), notes, [{abs, true}]),
+            State#state{notes_timer = Timer};
+        empty ->
+            State
+    end;
+schedule_notes(State) ->
+    State.
+
+remove_notes(Until, #state{notes = Notes} = State) ->
+    {Ids, Rest} = take_expired(Until, Notes, []),
+    case State#state.subscription of
+        {Subscription, _} -> ok = barrel_p2p_entries:remove(Subscription, Ids);
+        undefined -> ok
+    end,
+    State#state{notes = Rest}.
+
+take_expired(Until, Notes, Taken) ->
+    case queue:out(Notes) of
+        {{value, {ExpiresAt, Ids}}, Rest} when ExpiresAt =< Until ->
+            take_expired(Until, Rest, lists:reverse(Ids, Taken));
+        _ ->
+            {lists:reverse(Taken), Notes}
+    end.
 
 next_number(#state{counts = Counts}) ->
     atomics:add_get(Counts, ?LAST_CHANGE, 1).
@@ -457,12 +484,17 @@ apply_ordered({Update, Order}, #state{remote = Remote, order_timer = Running} = 
         end,
     apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State#state{order = Order, order_timer = Timer}).
 
-apply_remote({Changes, Remote}, #state{counts = Counts, hidden = Hidden, hidden_timer = Timer} = State) ->
+apply_remote({Changes, Remote}, #state{counts = Counts} = State) ->
     ok = apply_changes(remote, Changes, State),
-    ok = atomics:put(Counts, ?HIDDEN, barrel_p2p_hidden:count(Hidden)),
-    ok = atomics:put(Counts, ?REFUSED, barrel_p2p_pg_remote:count_refused(Remote)),
-    HiddenTimer = barrel_p2p_hidden:schedule(Hidden, Timer),
-    schedule_retained(State#state{remote = Remote, hidden_timer = HiddenTimer}).
+    #{hidden := Hidden, refused := Refused} = barrel_p2p_pg_remote:counts(Remote),
+    ok = atomics:put(Counts, ?HIDDEN, Hidden),
+    ok = atomics:put(Counts, ?REFUSED, Refused),
+    schedule_retained(schedule_hidden(Hidden, State#state{remote = Remote})).
+
+schedule_hidden(0, State) ->
+    State;
+schedule_hidden(_Count, #state{hidden = Hidden, hidden_timer = Timer} = State) ->
+    State#state{hidden_timer = barrel_p2p_hidden:schedule(Hidden, Timer)}.
 
 schedule_retained(#state{retained_timer = Timer, remote = Remote} = State) ->
     case Timer =:= undefined andalso barrel_p2p_pg_remote:has_retained(Remote) of

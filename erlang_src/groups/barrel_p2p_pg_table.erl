@@ -7,9 +7,8 @@
 %%% node, including the withdrawn ones of draining or paused nodes. These are not in `Remote', and a group
 %%% that has no others is not listed.
 %%%
-%%% Writing a row copies it, so `Local' and `Remote' each list a limited number of members. The others are in
-%%% <em>chunks</em> in the <em>overflow</em> table. A membership never moves, so a read finds all that last
-%%% while it runs.
+%%% Writing a row copies it, so `Local' and `Remote' each list only as many members as fit one chunk. With
+%%% more, all of them move to a chain of {@link barrel_p2p_pg_chunks}, which the row names from then on.
 -module(barrel_p2p_pg_table).
 
 %% Reading
@@ -25,19 +24,16 @@
 -type notice() :: {join | leave, group(), [pid(), ...]}.
 -type size() :: {group(), Members :: pos_integer(), Local :: non_neg_integer(), OtherNodes :: non_neg_integer()}.
 
--opaque writer() :: {atom(), Overflow :: ets:table()}.
+-opaque writer() :: {atom(), barrel_p2p_pg_chunks:tables()}.
 %% The local or the remote memberships of a group.
--type side() :: {Count :: non_neg_integer(), Listed :: [pid()], others() | none}.
-%% A chunk is the row `{{Id, Chunk}, Pids}', and each of its memberships has the row `{{Id, Pid, Chunk, Unique}}'. New members
-%% go to the chunk that changed last, so that they fill the places of those that left.
--type others() :: {Overflow :: ets:table(), Id :: integer(), LastChunk :: pos_integer()}.
+-type side() :: {Count :: non_neg_integer(), [pid()] | {chain, barrel_p2p_pg_chunks:chain()}}.
 
-%% Copying this many members takes a few microseconds. A pid of another node costs about four times as much as a local one.
--define(MAX_LOCAL, 1024).
--define(MAX_REMOTE, 256).
--define(MAX_CHUNK, 256).
--define(EMPTY, {0, [], none}).
--define(ROW, {'$1', {'$2', '_', '_'}, {'$3', '_', '_'}, '$4'}).
+%% A change copies one chunk, in about a microsecond, and a read needs a lookup for each chunk.
+%% A pid of another node takes about ten times as long to copy as a local one.
+-define(LOCAL_CHUNK, 128).
+-define(REMOTE_CHUNK, 16).
+-define(EMPTY, {0, []}).
+-define(ROW, {'$1', {'$2', '_'}, {'$3', '_'}, '$4'}).
 -define(IS_LISTED, {'>', {'+', '$2', '$3'}, 0}).
 -define(SIZES, [{?ROW, [?IS_LISTED], [{{'$1', {'+', '$2', '$3'}, '$2', {map_size, '$4'}}}]}]).
 
@@ -49,7 +45,7 @@
 -spec members(atom(), group()) -> [pid()].
 members(Table, Group) ->
     try ets:lookup(Table, Group) of
-        [{_, Local, Remote, _}] -> list_side(Local, list_side(Remote, []));
+        [{_, Local, Remote, _}] -> list_side(Local) ++ list_side(Remote);
         [] -> []
     catch
         error:badarg -> []
@@ -58,19 +54,10 @@ members(Table, Group) ->
 %% @doc Like {@link members/2}, for the members on this node.
 -spec local_members(atom(), group()) -> [pid()].
 local_members(Table, Group) ->
-    list_side(lookup(Table, Group, 2, ?EMPTY), []).
+    list_side(lookup(Table, Group, 2, ?EMPTY)).
 
-list_side({_, Listed, none}, []) ->
-    Listed;
-list_side({_, Listed, none}, Tail) ->
-    Listed ++ Tail;
-list_side({_, Listed, {Overflow, Id, _}}, Tail) ->
-    %% ETS copies a whole row faster than a part of it
-    Chunks = barrel_p2p_ets:select(Overflow, [{{{Id, '_'}, '_'}, [], ['$_']}]),
-    Listed ++ lists:foldl(fun({_, Pids}, Later) -> prepend(Pids, tuple_size(Pids), Later) end, Tail, Chunks).
-
-prepend(_Tuple, 0, List) -> List;
-prepend(Tuple, Position, List) -> prepend(Tuple, Position - 1, [element(Position, Tuple) | List]).
+list_side({_Count, {chain, Chain}}) -> barrel_p2p_pg_chunks:to_list(Chain);
+list_side({_Count, Pids}) -> Pids.
 
 %% @doc Returns the other nodes that have members of a group, also those that drain.
 -spec remote_nodes(atom(), group()) -> [node()].
@@ -122,7 +109,7 @@ sizes(Table, Limit) ->
 -spec create(atom()) -> writer().
 create(Table) ->
     Table = ets:new(Table, [named_table, protected, {read_concurrency, true}]),
-    {Table, ets:new(?MODULE, [ordered_set, protected, {read_concurrency, true}])}.
+    {Table, barrel_p2p_pg_chunks:create()}.
 
 %% @doc Applies changes of local or of remote processes. Each `leave' must have an earlier `join'. Returns the notices
 %% for monitors, which keep the order within each group.
@@ -143,80 +130,44 @@ add_to_group({Verb, Group, Pid}, ByGroup) ->
         Later -> ByGroup#{Group => [{Verb, Group, [Pid]} | Later]}
     end.
 
-write_row({Table, Overflow}, Where, Group, Notices) ->
+write_row({Table, Chunks}, Where, Group, Notices) ->
     {_, Local, Remote, Nodes} =
         case ets:lookup(Table, Group) of
             [Row] -> Row;
             [] -> {Group, ?EMPTY, ?EMPTY, #{}}
         end,
     case Where of
-        local -> store_row(Table, {Group, change_side(Notices, ?MAX_LOCAL, Overflow, Local), Remote, Nodes});
-        remote -> store_row(Table, {Group, Local, change_side(Notices, ?MAX_REMOTE, Overflow, Remote), count_nodes(Notices, Nodes)})
+        local ->
+            Changed = change_side(Notices, ?LOCAL_CHUNK, Chunks, Local),
+            store_row(Table, {Group, Changed, Remote, Nodes});
+        remote ->
+            Changed = change_side(Notices, ?REMOTE_CHUNK, Chunks, Remote),
+            store_row(Table, {Group, Local, Changed, count_nodes(Notices, Nodes)})
     end.
 
-change_side(Notices, MaxListed, Overflow, Side) ->
-    remove_members(pids(leave, Notices), add_members(pids(join, Notices), MaxListed, Overflow, Side)).
+change_side(Notices, ChunkSize, Chunks, Side) ->
+    Added = add_members(pids(join, Notices), ChunkSize, Chunks, Side),
+    remove_members(pids(leave, Notices), Chunks, Added).
 
--spec add_members([pid()], MaxListed :: pos_integer(), ets:table(), side()) -> side().
-add_members([], _MaxListed, _Overflow, Side) ->
+-spec add_members([pid()], ChunkSize :: pos_integer(), barrel_p2p_pg_chunks:tables(), side()) -> side().
+add_members(Pids, ChunkSize, Chunks, {Count, {chain, Chain}}) ->
+    {Count + length(Pids), {chain, barrel_p2p_pg_chunks:add(Pids, ChunkSize, Chain, Chunks)}};
+add_members(Pids, ChunkSize, Chunks, {Count, Old}) ->
+    case Count + length(Pids) of
+        Total when Total =< ChunkSize -> {Total, Pids ++ Old};
+        Total -> {Total, {chain, barrel_p2p_pg_chunks:from_list(Pids ++ Old, ChunkSize, Chunks)}}
+    end.
+
+-spec remove_members([pid()], barrel_p2p_pg_chunks:tables(), side()) -> side().
+remove_members([], _Chunks, Side) ->
     Side;
-add_members(Pids, MaxListed, Overflow, {Count, Listed, Others}) ->
-    case split(MaxListed - length(Listed), Pids, []) of
-        {_, []} ->
-            {Count + length(Pids), Pids ++ Listed, Others};
-        {Fitting, Rest} when Others =:= none ->
-            {Count + length(Pids), Fitting ++ Listed, add_to_chunks(Rest, {Overflow, unique(), unique()})};
-        {Fitting, Rest} ->
-            {Count + length(Pids), Fitting ++ Listed, add_to_chunks(Rest, Others)}
-    end.
-
-add_to_chunks(Pids, {Overflow, Id, Chunk} = Others) ->
-    Old = read_chunk(Others),
-    {Fitting, Rest} = split(?MAX_CHUNK - length(Old), Pids, []),
-    true = ets:insert(Overflow, [{{Id, Pid, Chunk, unique()}} || Pid <- Fitting]),
-    _ = Fitting =:= [] orelse write_chunk(Others, Fitting ++ Old),
-    case Rest of
-        [] -> Others;
-        _ -> add_to_chunks(Rest, {Overflow, Id, unique()})
-    end.
-
--spec remove_members([pid()], side()) -> side().
-remove_members([], Side) ->
-    Side;
-remove_members(Pids, {Count, Listed, none}) ->
-    {Count - length(Pids), Listed -- Pids, none};
-remove_members(Pids, {Count, Listed, {Overflow, Id, _} = Others}) ->
-    ByChunk = maps:groups_from_list(fun(Pid) -> take_chunk_number(Pid, Overflow, Id) end, Pids),
-    Remove = fun(Chunk, Gone, _Previous) ->
-        Changed = {Overflow, Id, Chunk},
-        true = write_chunk(Changed, read_chunk(Changed) -- Gone),
-        Changed
-    end,
-    Last = maps:fold(Remove, Others, maps:remove(listed, ByChunk)),
-    Kept = Listed -- maps:get(listed, ByChunk, []),
-    case Count - length(Pids) of
-        Left when Left =:= length(Kept) -> {Left, Kept, none};
-        Left -> {Left, Kept, Last}
-    end.
-
-take_chunk_number(Pid, Overflow, Id) ->
-    case ets:next(Overflow, {Id, Pid, 0, 0}) of
-        {Id, Pid, Chunk, _} = Key -> true = ets:delete(Overflow, Key), Chunk;
-        _ -> listed
-    end.
-
-read_chunk({Overflow, Id, Chunk}) ->
-    lists:append([tuple_to_list(Pids) || {_, Pids} <- ets:lookup(Overflow, {Id, Chunk})]).
-
-write_chunk({Overflow, Id, Chunk}, []) -> ets:delete(Overflow, {Id, Chunk});
-write_chunk({Overflow, Id, Chunk}, Pids) -> ets:insert(Overflow, {{Id, Chunk}, list_to_tuple(Pids)}).
-
-%% Takes at most `Count' elements.
-split(Count, [First | Rest], Taken) when Count > 0 -> split(Count - 1, Rest, [First | Taken]);
-split(_Count, Rest, Taken) -> {lists:reverse(Taken), Rest}.
-
-unique() ->
-    erlang:unique_integer([positive]).
+remove_members(Pids, Chunks, {Count, {chain, Chain}}) ->
+    case barrel_p2p_pg_chunks:remove(Pids, Chain, Chunks) of
+        empty -> ?EMPTY;
+        Changed -> {Count - length(Pids), {chain, Changed}}
+    end;
+remove_members(Pids, _Chunks, {Count, Old}) ->
+    {Count - length(Pids), Old -- Pids}.
 
 pids(Verb, Notices) ->
     [Pid || {Actual, _, Pids} <- Notices, Actual =:= Verb, Pid <- Pids].
