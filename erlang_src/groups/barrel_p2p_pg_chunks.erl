@@ -1,21 +1,26 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The members of a large group. Any process reads them, and only the scope's process writes them.
+%%% @doc The members of a large group. Any process reads them, and only the scope's process writes
+%%% them.
 %%%
 %%% They form an unrolled linked list in ETS, called a <em>chain</em>. Each row is a <em>chunk</em>
 %%% of a few members, so a change copies the same amount in a group of any size. An index has the
-%%% chunk of each membership.
+%%% chunk of each membership. A chunk that is almost empty is merged into the one before it.
 %%%
-%%% A reader takes no lock, and finds every membership that lasts while it runs: a membership never
-%%% moves, and chunks keep their order. An empty chunk is unlinked and then deleted. A reader that
-%%% arrives at a deleted chunk begins again. The first chunk stays until the chain is empty.
+%%% A reader takes no lock, and finds once each membership that lasts while it runs:
+%%% <ul>
+%%% <li>Chunks keep their order, and the first one stays until the chain is deleted.</li>
+%%% <li>In a merge, one write gives the previous chunk both the members and the next link.</li>
+%%% <li>A reader that has the old link finds the merged chunk unchanged, or deleted. If it is
+%%% deleted, the reader begins again.</li>
+%%% </ul>
 -module(barrel_p2p_pg_chunks).
 
 %% API: reading
 -export([to_list/1]).
 %% API: writing
--export([create/0, from_list/3, add/4, remove/3]).
+-export([create/0, from_list/3, add/3, remove/3, delete/1]).
 
 -export_type([tables/0, chain/0]).
 
@@ -28,10 +33,17 @@
     pids = [] :: [pid()]
 }).
 
+-record(chain, {
+    chunks :: ets:table(),
+    chunk_size :: pos_integer(),
+    first :: id(),
+    %% New members go to the chunk that changed last, to fill the places of those that left.
+    last_changed :: id()
+}).
+
 %% The index has the row `{{First, Pid, Chunk, Unique}}' for each membership.
 -opaque tables() :: {Chunks :: ets:table(), Index :: ets:table()}.
-%% New members go to the chunk that changed last, so that they fill the places of those that left.
--opaque chain() :: {Chunks :: ets:table(), First :: id(), LastChanged :: id()}.
+-opaque chain() :: #chain{}.
 
 %%%===================================================================
 %%% Reading
@@ -39,7 +51,7 @@
 
 %% @doc Returns the members of a chain. A chain that no longer exists has none.
 -spec to_list(chain()) -> [pid()].
-to_list({Chunks, First, _}) ->
+to_list(#chain{chunks = Chunks, first = First}) ->
     lists:append(read_chain(Chunks, First, First, [])).
 
 read_chain(_Chunks, _First, none, Read) ->
@@ -62,82 +74,99 @@ create() ->
     {Chunks, ets:new(?MODULE, [ordered_set])}.
 
 %% @doc Returns a new chain with a membership for each process.
--spec from_list([pid(), ...], ChunkSize :: pos_integer(), tables()) -> chain().
+-spec from_list([pid()], ChunkSize :: pos_integer(), tables()) -> chain().
 from_list(Pids, ChunkSize, {Chunks, _Index} = Tables) ->
     First = unique(),
     true = ets:insert(Chunks, #chunk{id = First, previous = none, next = none}),
-    add(Pids, ChunkSize, {Chunks, First, First}, Tables).
+    Empty = #chain{chunks = Chunks, chunk_size = ChunkSize, first = First, last_changed = First},
+    add(Pids, Empty, Tables).
 
 %% @doc Adds a membership for each process.
--spec add([pid()], ChunkSize :: pos_integer(), chain(), tables()) -> chain().
-add([], _ChunkSize, Chain, _Tables) ->
+-spec add([pid()], chain(), tables()) -> chain().
+add([], Chain, _Tables) ->
     Chain;
-add(Pids, ChunkSize, {Chunks, First, Id} = Chain, {_, Index} = Tables) ->
+add(Pids, #chain{first = First, last_changed = Id} = Chain, {Chunks, Index} = Tables) ->
     [#chunk{pids = Old} = Chunk] = ets:lookup(Chunks, Id),
-    case ChunkSize - length(Old) of
+    case Chain#chain.chunk_size - length(Old) of
         0 ->
-            add(Pids, ChunkSize, {Chunks, First, link_new_chunk(Chunks, First)}, Tables);
+            add(Pids, Chain#chain{last_changed = link_new_chunk(Chunks, First)}, Tables);
         Room ->
             {Fitting, Rest} = barrel_p2p_batch:take(Room, Pids),
             true = ets:insert(Index, [{{First, Pid, Id, unique()}} || Pid <- Fitting]),
             true = ets:insert(Chunks, Chunk#chunk{pids = Fitting ++ Old}),
-            add(Rest, ChunkSize, Chain, Tables)
+            add(Rest, Chain, Tables)
     end.
 
-%% @doc Removes a membership of each process, which must have one. Returns `empty' if no member is
-%% left; the chain is then deleted.
--spec remove([pid()], chain(), tables()) -> chain() | empty.
-remove(Pids, {_, First, _} = Chain, {_, Index}) ->
-    ByChunk = maps:groups_from_list(fun(Pid) -> take_from_index(Pid, First, Index) end, Pids),
-    maps:fold(fun remove_from_chunk/3, Chain, ByChunk).
+%% @doc Removes a membership of each process, which must have one.
+-spec remove([pid()], chain(), tables()) -> chain().
+remove(Pids, #chain{first = First} = Chain, {_Chunks, Index} = Tables) ->
+    ByChunk = maps:groups_from_list(fun(Pid) -> take_from_index(Index, First, Pid, 0) end, Pids),
+    Remove = fun(Id, Gone, Acc) ->
+        Acc#chain{last_changed = remove_from_chunk(Id, Gone, Chain, Tables)}
+    end,
+    maps:fold(Remove, Chain, ByChunk).
 
-take_from_index(Pid, First, Index) ->
-    {First, Pid, Id, _} = Key = ets:next(Index, {First, Pid, 0, 0}),
-    true = ets:delete(Index, Key),
-    Id.
-
-remove_from_chunk(Id, Gone, {Chunks, First, _}) ->
-    [#chunk{pids = Old} = Chunk] = ets:lookup(Chunks, Id),
-    case Old -- Gone of
-        [] when Id =/= First ->
-            ok = unlink_chunk(Chunks, Chunk),
-            delete_if_empty({Chunks, First, Chunk#chunk.previous});
-        [] ->
-            true = ets:insert(Chunks, Chunk#chunk{pids = []}),
-            delete_if_empty({Chunks, First, First});
-        Kept ->
-            true = ets:insert(Chunks, Chunk#chunk{pids = Kept}),
-            {Chunks, First, Id}
-    end.
-
-delete_if_empty({Chunks, First, _} = Chain) ->
-    case ets:lookup(Chunks, First) of
-        [#chunk{next = none, pids = []}] ->
-            true = ets:delete(Chunks, First),
-            empty;
-        [_] ->
-            Chain
-    end.
+%% @doc Deletes a chain whose members have all been removed.
+-spec delete(chain()) -> ok.
+delete(#chain{chunks = Chunks, first = First}) ->
+    [#chunk{next = none, pids = []}] = ets:take(Chunks, First),
+    ok.
 
 link_new_chunk(Chunks, First) ->
     Id = unique(),
     Next = ets:lookup_element(Chunks, First, #chunk.next),
     true = ets:insert(Chunks, #chunk{id = Id, previous = First, next = Next}),
-    ok = set_link(Chunks, First, #chunk.next, Id),
-    ok = set_link(Chunks, Next, #chunk.previous, Id),
+    true = ets:update_element(Chunks, First, {#chunk.next, Id}),
+    ok = set_previous(Chunks, Next, Id),
     Id.
 
-unlink_chunk(Chunks, #chunk{id = Id, previous = Previous, next = Next}) ->
-    ok = set_link(Chunks, Previous, #chunk.next, Next),
-    ok = set_link(Chunks, Next, #chunk.previous, Previous),
+%% Returns the chunk that has the remaining members.
+remove_from_chunk(Id, Gone, #chain{chunk_size = Size, first = First}, {Chunks, _} = Tables) ->
+    [#chunk{pids = Old} = Stored] = ets:lookup(Chunks, Id),
+    Chunk = Stored#chunk{pids = Old -- Gone},
+    case find_merge_target(Chunk, Size, Chunks) of
+        {ok, Previous} ->
+            ok = merge(Chunk, Previous, First, Tables),
+            Previous#chunk.id;
+        none ->
+            true = ets:insert(Chunks, Chunk),
+            Id
+    end.
+
+%% An empty chunk always fits. The limit of a quarter keeps merges rare.
+find_merge_target(#chunk{previous = Id, pids = Pids}, Size, Chunks) when
+    Id =/= none, length(Pids) =< Size div 4
+->
+    [#chunk{pids = Others} = Previous] = ets:lookup(Chunks, Id),
+    case length(Pids) + length(Others) =< Size of
+        true -> {ok, Previous};
+        false -> none
+    end;
+find_merge_target(_Chunk, _Size, _Chunks) ->
+    none.
+
+merge(#chunk{id = Id, next = Next, pids = Pids}, Previous, First, {Chunks, Index}) ->
+    #chunk{id = Target, pids = Others} = Previous,
+    true = ets:insert(Chunks, Previous#chunk{next = Next, pids = Pids ++ Others}),
     true = ets:delete(Chunks, Id),
+    ok = set_previous(Chunks, Next, Target),
+    Move = fun(Pid) ->
+        Id = take_from_index(Index, First, Pid, Id),
+        true = ets:insert(Index, {{First, Pid, Target, unique()}})
+    end,
+    lists:foreach(Move, Pids).
+
+set_previous(_Chunks, none, _Previous) ->
+    ok;
+set_previous(Chunks, Id, Previous) ->
+    true = ets:update_element(Chunks, Id, {#chunk.previous, Previous}),
     ok.
 
-set_link(_Chunks, none, _Field, _Target) ->
-    ok;
-set_link(Chunks, Id, Field, Target) ->
-    true = ets:update_element(Chunks, Id, {Field, Target}),
-    ok.
+%% Takes the membership whose chunk has the lowest id from `MinId' on, and returns that id.
+take_from_index(Index, First, Pid, MinId) ->
+    {First, Pid, Id, _} = Key = ets:next(Index, {First, Pid, MinId, 0}),
+    true = ets:delete(Index, Key),
+    Id.
 
 unique() ->
     erlang:unique_integer([positive]).

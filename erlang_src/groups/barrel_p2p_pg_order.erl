@@ -199,8 +199,10 @@ flush({Due, #log{waiting = Waiting}}) ->
 
 finish(Now, {Events, Before}) ->
     Finish = fun(Node, Log, {Due, Order}) ->
-        {AllDue, Finished} = finish_log(Now, {Due, Log}),
-        {AllDue, Order#{Node := Finished}}
+        case finish_log(Now, {Due, Log}) of
+            {_, Log} -> {Due, Order};
+            {AllDue, Finished} -> {AllDue, Order#{Node := Finished}}
+        end
     end,
     {Due, Order} = maps:fold(Finish, {Events, Before}, Before),
     {{events, lists:reverse(Due)}, Order}.

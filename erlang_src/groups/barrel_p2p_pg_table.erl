@@ -150,8 +150,8 @@ change_side(Notices, ChunkSize, Chunks, Side) ->
     remove_members(pids(leave, Notices), Chunks, Added).
 
 -spec add_members([pid()], ChunkSize :: pos_integer(), barrel_p2p_pg_chunks:tables(), side()) -> side().
-add_members(Pids, ChunkSize, Chunks, {Count, {chain, Chain}}) ->
-    {Count + length(Pids), {chain, barrel_p2p_pg_chunks:add(Pids, ChunkSize, Chain, Chunks)}};
+add_members(Pids, _ChunkSize, Chunks, {Count, {chain, Chain}}) ->
+    {Count + length(Pids), {chain, barrel_p2p_pg_chunks:add(Pids, Chain, Chunks)}};
 add_members(Pids, ChunkSize, Chunks, {Count, Old}) ->
     case Count + length(Pids) of
         Total when Total =< ChunkSize -> {Total, Pids ++ Old};
@@ -162,9 +162,13 @@ add_members(Pids, ChunkSize, Chunks, {Count, Old}) ->
 remove_members([], _Chunks, Side) ->
     Side;
 remove_members(Pids, Chunks, {Count, {chain, Chain}}) ->
-    case barrel_p2p_pg_chunks:remove(Pids, Chain, Chunks) of
-        empty -> ?EMPTY;
-        Changed -> {Count - length(Pids), {chain, Changed}}
+    Changed = barrel_p2p_pg_chunks:remove(Pids, Chain, Chunks),
+    case Count - length(Pids) of
+        0 ->
+            ok = barrel_p2p_pg_chunks:delete(Changed),
+            ?EMPTY;
+        Left ->
+            {Left, {chain, Changed}}
     end;
 remove_members(Pids, _Chunks, {Count, Old}) ->
     {Count - length(Pids), Old -- Pids}.

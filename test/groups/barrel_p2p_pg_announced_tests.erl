@@ -23,6 +23,13 @@ an_announcement_does_not_overtake_a_missing_change_test() ->
     {Reported, _} = run([{gossip, join(1)}, {announce, join(3)}, {announce, join(2)}]),
     ?assertEqual([{join, 1}, {join, 2}], Reported).
 
+gossip_does_not_repeat_an_announced_change_test() ->
+    {_, Announced} = run([{announce, join(1)}, {announce, join(2)}, {announce, leave(3, 2)}]),
+    Puts = [{put, node(), Id, Value} || {_, Id, _, Value} <- [join(1), leave(3, 2)]],
+    {Update, Confirmed} = ?ANNOUNCED:confirm({events, Puts}, Announced),
+    ?assertEqual({events, []}, Update),
+    ?assert(?ANNOUNCED:is_empty(Confirmed)).
+
 a_run_does_not_begin_with_a_leave_test() ->
     ?assertMatch({[], _}, run([{announce, leave(2, 1)}])).
 
@@ -49,7 +56,10 @@ an_unconfirmed_join_is_undone_once_when_its_scope_says_that_it_has_ended_test() 
     ?assertEqual({events, [{leave, node(), 2}]}, Update),
     ?assertEqual(#{}, ?ANNOUNCED:questions(1000, Ended)),
     Late = {events, [{put, node(), 2, membership(2)}]},
-    ?assertMatch({{events, []}, _}, ?ANNOUNCED:confirm(Late, Ended)).
+    ?assertMatch({{events, []}, _}, ?ANNOUNCED:confirm(Late, Ended)),
+    %% later changes wait for the number of the leave
+    Note = {events, [{put, node(), 2, element(4, leave(3, 2))}]},
+    ?assertMatch({Note, _}, ?ANNOUNCED:confirm(Note, Ended)).
 
 a_withdrawn_membership_ends_its_announced_join_test() ->
     {_, Announced} = run([{announce, join(1)}]),

@@ -21,6 +21,7 @@ groups_test_() ->
         fun a_large_group_has_the_members_that_otp_has/0,
         fun an_exit_takes_no_more_work_in_a_large_group/0,
         fun a_call_does_not_wait_for_many_exits/0,
+        fun leave_notes_of_any_age_are_removed/0,
         fun monitors_get_each_change_once_until_they_end/0,
         fun names_have_a_size_limit/0,
         fun a_node_has_as_many_memberships_as_documented/0,
@@ -165,6 +166,20 @@ a_call_does_not_wait_for_many_exits() ->
     ok = sys:resume(scope()),
     ?assertMatch({reply, {_, [_ | _]}}, gen_server:receive_response(Call, ?WAIT_MS)),
     await(fun() -> ?PG:get_members(s, g) =:= [] end).
+
+%% The second note is written when the timer of the first is due, and must outlast it.
+leave_notes_of_any_age_are_removed() ->
+    ok = ?PG:join(s, g, [self(), self()]),
+    ok = ?PG:leave(s, g, self()),
+    ok = sys:suspend(scope()),
+    Leave = gen_server:send_request(scope(), {leave, g, [self()]}),
+    IsDue = fun() -> lists:keymember(notes, 3, element(2, process_info(scope(), messages))) end,
+    await(IsDue),
+    ok = sys:resume(scope()),
+    ?assertEqual({reply, ok}, gen_server:receive_response(Leave, ?WAIT_MS)),
+    _ = sys:get_state(scope()),
+    ?assertMatch(#{own := 1}, barrel_p2p_entries:stats()),
+    await(fun() -> maps:get(own, barrel_p2p_entries:stats()) =:= 0 end).
 
 monitors_get_each_change_once_until_they_end() ->
     Self = self(),
