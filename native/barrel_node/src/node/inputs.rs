@@ -69,6 +69,20 @@ impl Node {
         self.pump(now);
     }
 
+    /// Like [`Node::handle_link_down`], for a link that the peer has opened.
+    ///
+    /// Such a link shows that the peer hears this node only once its greeting has arrived. A peer
+    /// that hears nothing can still open one on an idle connection, and closes it when it gives up.
+    /// That counts as a failure, because the link may have replaced a failed one or ended its redial.
+    pub fn handle_accepted_link_down(&mut self, now: Now, link: Link, reason: LinkDown) {
+        if let Some(peer) = self.links.peer(link)
+            && !self.links.is_greeted(peer)
+        {
+            self.members.handle_link_lost(now.mono, peer, true);
+        }
+        self.handle_link_down(now, link, reason);
+    }
+
     /// Reports the addresses of a new link, before its first frame. Each has at most 64 bytes, in
     /// one format for all nodes.
     pub fn handle_link_ends(&mut self, now: Now, link: Link, ours: Bytes, theirs: Bytes) {
@@ -161,6 +175,7 @@ impl Node {
     /// Reports that this process has not run for up to `pause`. Call it before the timers run.
     pub fn handle_pause(&mut self, now: Now, pause: Duration) {
         self.members.handle_pause(now.mono, pause);
+        self.overdue.handle_pause(pause);
     }
 
     /// Reports that the layer above does not run. All members get [`Event::Questioned`](crate::Event::Questioned).
@@ -188,6 +203,7 @@ impl Node {
         if is_due(self.members.poll_timeout()) {
             self.members.handle_timeout(now.mono);
         }
+        self.report_lost_broadcasts(now);
         self.expire_opening_maps(now);
         self.stores.handle_timeout(now, &mut self.clock);
         self.with_syncs(now, Syncs::handle_timeout);
@@ -235,6 +251,7 @@ impl Node {
             self.exchanges.poll_timeout(),
             self.copies.poll_timeout(),
             self.older.poll_timeout(),
+            self.overdue.poll_timeout(),
             self.contacts.due_at(self.needs_contact()),
         ]
         .into_iter()
