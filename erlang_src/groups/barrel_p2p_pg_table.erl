@@ -45,6 +45,7 @@
 -spec members(atom(), group()) -> [pid()].
 members(Table, Group) ->
     try ets:lookup(Table, Group) of
+        [{_, Local, ?EMPTY, _}] -> list_side(Local);
         [{_, Local, Remote, _}] -> list_side(Local) ++ list_side(Remote);
         [] -> []
     catch
