@@ -8,6 +8,8 @@
 -export([start/2, scenes/0]).
 
 -define(MEMBERS, 3000).
+%% The note of a leave is removed within this time.
+-define(LEAVE_NOTES_MS, 2500).
 
 -spec start(barrel_p2p_bench_features:side(), [node()]) -> ok.
 start(ours, Nodes) ->
@@ -56,6 +58,7 @@ scene(Subjects, Size, Reads) ->
                 run => fun(Module, Members) -> [ok = Module:leave(bench, Group, Pid) || {Group, Pid} <- Members] end,
                 is_visible => fun(Module, Round) -> Has(Module, Round, Groups, 0) end,
                 is_complete => fun(Module, Round) -> AllHave(Module, Round, 0) end,
+                aftermath_ms => ?LEAVE_NOTES_MS,
                 target => {cost, 2}
             }
         ]

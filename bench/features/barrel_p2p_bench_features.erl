@@ -32,6 +32,8 @@
     is_visible => fun((Api :: term(), Round :: non_neg_integer()) -> boolean()),
     %% must hold on every node afterwards, and is not measured
     is_complete => fun((Api :: term(), Round :: non_neg_integer()) -> boolean()),
+    %% for work that comes later than usual
+    aftermath_ms => pos_integer(),
     target => {cost | rate, number()}
 }.
 
@@ -129,7 +131,7 @@ run_step(#{operations := Operations, run := Run} = Step, Api, Cluster, Node, Rou
         ok = ?CLUSTER:call(Cluster, Node, RunWithInput, []),
         await_on_each(Cluster, maps:find(is_visible, Step), Api, Round)
     end),
-    timer:sleep(?AFTERMATH_MS),
+    timer:sleep(maps:get(aftermath_ms, Step, ?AFTERMATH_MS)),
     Used = read_cpu_micros(Cluster) - Before,
     ok = await_on_each(Cluster, maps:find(is_complete, Step), Api, Round),
     #{cost => Used / Operations, rate => 1.0e6 * Operations / Micros}.
