@@ -71,6 +71,7 @@
     barrel_p2p_lost_holders,
     barrel_p2p_queue,
     barrel_p2p_entity_loss_list,
+    barrel_p2p_entity_relay_client,
     barrel_p2p_entity_spec,
     barrel_p2p_entity_trials,
     barrel_p2p_entity_map_claim,
@@ -121,6 +122,7 @@ init([]) ->
     ok = barrel_p2p_rings:create_table(),
     lists:foreach(fun barrel_p2p_rows:create/1, ?ROW_TABLES),
     ok = barrel_p2p_child_admission:create_table(),
+    ok = barrel_p2p_entity_latch:create_table(),
     ok = barrel_p2p_leader_candidates:create_table(),
     ok = barrel_p2p_grantor:create_table(),
     Children = [

@@ -360,7 +360,7 @@ stop(Map, #run{parents = Parents} = Run) ->
 
 %% Stops the process of a key, and loads the key.
 unload(Map, Key) ->
-    _ = barrel_p2p_entity_partition:request(Map, Key, load, barrel_p2p_time:deadline(?WAIT_MS)),
+    _ = barrel_p2p_entity_request:send(Map, Key, load, barrel_p2p_time:deadline(?WAIT_MS)),
     ok.
 
 sweep(Map) ->

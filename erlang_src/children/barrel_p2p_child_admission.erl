@@ -11,6 +11,8 @@
 -export([new/4, open/1, close/1, shut/1, is_open/1, count/1, remove/3]).
 %% By a call
 -export([find/2, admit/2, is_outdated/1, finish/2, child/1]).
+%% By a call to a cooperative child, whose runner counts no calls
+-export([find_child/2, check/1]).
 %% Internal
 -export([create_table/0]).
 
@@ -123,6 +125,24 @@ admit(#gate{counters = Counters} = Gate, Mode) ->
             ok = finish(Gate, unanswered),
             Refusal
     end.
+
+%% @doc Returns the child of a slot if {@link check/1} admits a call.
+-spec find_child(barrel_p2p_child_slots:set(), Index :: non_neg_integer()) -> {ok, pid()} | shut | refused.
+find_child(Set, Index) ->
+    case find(Set, Index) of
+        {ok, #gate{child = Child} = Gate} ->
+            case check(Gate) of
+                ok -> {ok, Child};
+                Refusal -> Refusal
+            end;
+        error ->
+            shut
+    end.
+
+%% @doc Like {@link admit/2}, without counting the call.
+-spec check(gate()) -> ok | shut | refused.
+check(#gate{counters = Counters} = Gate) ->
+    check_mode(atomics:get(Counters, ?MODE), pass, Gate).
 
 check_mode(?SHUT, _Mode, _Gate) ->
     shut;

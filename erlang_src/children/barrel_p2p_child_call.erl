@@ -9,9 +9,13 @@
 -module(barrel_p2p_child_call).
 
 %% API
--export([call/4, request/3, forward/4]).
+-export([call/4, forward/4]).
+%% For a caller that delivers its request itself
+-export([repeat/3, locate/1, send_remote/5]).
 %% Internal: runs in the process of a local call
 -export([run/5]).
+
+-export_type([target/0]).
 
 -type set() :: barrel_p2p_child_slots:set().
 -type index() :: non_neg_integer().
@@ -29,43 +33,62 @@
 call(Find, Request, Timeout, Location) when
     Timeout =:= infinity; is_integer(Timeout), Timeout >= 0, Timeout < 1 bsl 32
 ->
-    case request(Find, Request, barrel_p2p_time:deadline(Timeout)) of
+    Deadline = barrel_p2p_time:deadline(Timeout),
+    case repeat(Find, fun(Target) -> send(Target, Request, Deadline) end, Deadline) of
         {reply, Reply} -> Reply;
         {failed, Reason} -> exit({Reason, Location});
         no_target -> exit({timeout, Location})
     end.
 
-%% @doc Like {@link call/4}, without the exit. `no_target': `Find' has no slot at the deadline.
--spec request(Find :: fun(() -> target()), Request :: term(), deadline()) ->
-    {reply, term()} | {failed, Reason :: term()} | no_target.
-request(Find, Request, Deadline) ->
-    attempt(Find, Request, Deadline, return, 1).
+%% @doc Applies `Send' to the slot that `Find' returns, until it is not refused. `no_target': `Find' has no
+%% slot at the deadline.
+-spec repeat(Find :: fun(() -> target()), Send :: fun((target()) -> Result | refused), deadline()) ->
+    Result | {failed, Reason :: term()} | no_target
+when
+    Result :: {reply, term()} | {failed, Reason :: term()}.
+repeat(Find, Send, Deadline) ->
+    attempt(Find, Send, Deadline, 1).
+
+%% @doc Returns where a call to a slot must go. A local child may have no gate yet.
+-spec locate(target()) -> {local, barrel_p2p_child_admission:gate() | undefined} | {remote, node()} | nowhere.
+locate(undefined) ->
+    nowhere;
+locate({Set, Index}) ->
+    case barrel_p2p_child_admission:find(Set, Index) of
+        {ok, Gate} ->
+            {local, Gate};
+        error ->
+            case find_node(Set, Index) of
+                undefined -> nowhere;
+                Node when Node =:= node() -> {local, undefined};
+                Node -> {remote, Node}
+            end
+    end.
 
 %% @doc Passes the call of another node to the holder, or else to the local gate.
 -spec forward(set(), index(), Request :: term(), deadline()) -> barrel_p2p_gate:result().
 forward(Set, Index, Request, Deadline) ->
     case {barrel_p2p_child_admission:find(Set, Index), find_holders(Set, Index)} of
         {error, [Holder | _]} ->
-            send_remote(Holder, Set, Index, Request, Deadline, wait);
+            send_remote(Holder, {Set, Index}, Request, Deadline, wait);
         _ ->
             barrel_p2p_gate:enter_until(Set, Index, Request, Deadline, wait)
     end.
 
-attempt(Find, Request, Deadline, Mode, Number) ->
-    case send(Find(), Request, Deadline, Mode) of
-        closing -> attempt(Find, Request, Deadline, choose_mode(), Number);
-        refused -> repeat_if_named(Find, Request, Deadline, Number);
+attempt(Find, Send, Deadline, Number) ->
+    case Send(Find()) of
+        refused -> back_off_if_named(Find, Send, Deadline, Number);
         Result -> Result
     end.
 
 %% A VM that is set up for a cluster and has no node name runs no child, and reaches none.
-repeat_if_named(Find, Request, Deadline, Number) ->
+back_off_if_named(Find, Send, Deadline, Number) ->
     case barrel_p2p_mode:situation() of
         task -> {failed, not_distributed};
-        _ -> repeat(Find, Request, Deadline, Number)
+        _ -> back_off(Find, Send, Deadline, Number)
     end.
 
-repeat(Find, Request, Deadline, Number) ->
+back_off(Find, Send, Deadline, Number) ->
     case {barrel_p2p_child_slots:exists(), barrel_p2p_time:time_left(Deadline)} of
         {false, _} ->
             {failed, noproc};
@@ -76,7 +99,7 @@ repeat(Find, Request, Deadline, Number) ->
             end;
         {true, Left} ->
             timer:sleep(min(Left, barrel_p2p_backoff:delay(Number, ?BACKOFF))),
-            attempt(Find, Request, Deadline, return, Number + 1)
+            attempt(Find, Send, Deadline, Number + 1)
     end.
 
 %% The caller's own gate may be waiting for this call.
@@ -91,18 +114,17 @@ choose_mode() ->
             wait
     end.
 
-send(undefined, _Request, _Deadline, _Mode) ->
-    refused;
-send({Set, Index} = Target, Request, Deadline, Mode) ->
-    case barrel_p2p_child_admission:find(Set, Index) of
-        {ok, Gate} ->
-            send_local(Gate, Target, Request, Deadline, Mode);
-        error ->
-            case find_node(Set, Index) of
-                undefined -> refused;
-                Node when Node =:= node() -> send_local(undefined, Target, Request, Deadline, Mode);
-                Node -> send_remote(Node, Set, Index, Request, Deadline, Mode)
-            end
+send(Target, Request, Deadline) ->
+    case send(Target, Request, Deadline, return) of
+        closing -> send(Target, Request, Deadline, choose_mode());
+        Result -> Result
+    end.
+
+send(Target, Request, Deadline, Mode) ->
+    case locate(Target) of
+        {local, Gate} -> send_local(Gate, Target, Request, Deadline, Mode);
+        {remote, Node} -> send_remote(Node, Target, Request, Deadline, Mode);
+        nowhere -> refused
     end.
 
 find_node(Set, Index) ->
@@ -160,13 +182,15 @@ pass_gate(Gate, Target, Request, Deadline, Mode) ->
 %%% On another node
 %%%===================================================================
 
-%% A caller without children on the default ring does not know their holders.
-send_remote(Node, {default, any, _} = Set, Index, Request, Deadline, _Mode) ->
+%% @doc Sends a call to the gate of a slot on another node.
+-spec send_remote(node(), target(), Request :: term(), deadline(), barrel_p2p_gate:mode()) -> barrel_p2p_gate:result().
+send_remote(Node, {{default, any, _} = Set, Index}, Request, Deadline, _Mode) ->
+    %% a caller without children on the default ring does not know their holders
     Enter = fun(Ms) ->
         barrel_p2p_remote:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms], Ms)
     end,
     call_node(Node, Enter, Deadline);
-send_remote(Node, Set, Index, Request, Deadline, Mode) ->
+send_remote(Node, {Set, Index}, Request, Deadline, Mode) ->
     Enter = fun(Ms) ->
         barrel_p2p_remote:call(Node, barrel_p2p_gate, enter, [Set, Index, Request, Ms, Mode], Ms)
     end,

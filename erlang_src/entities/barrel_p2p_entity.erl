@@ -97,6 +97,8 @@
 %% - parcel: the state that a partition of entities hands over.
 %% - on trial: said of a partition of entities that has moved, until the new node has started one
 %%   key from a state of the old node. If all keys fail, the partition returns.
+%% - direct call: a call that goes to the process of an idle key, without its partition.
+%% - batch: the calls to one key that share a save. A call is held from its callback until that save.
 %% - depth: the number of entities that wait for a request, each in a call to the next.
 
 %% API
@@ -327,7 +329,7 @@ request(Name, Key, Request, Timeout) ->
             {error, too_deep};
         false ->
             Normal = barrel_p2p_canonical:normalize(Key),
-            barrel_p2p_entity_partition:request(Name, Normal, Request, barrel_p2p_time:deadline(Timeout))
+            barrel_p2p_entity_request:send(Name, Normal, Request, barrel_p2p_time:deadline(Timeout))
     end.
 
 unwrap({ok, Reply}, _Function, _Arguments) -> Reply;

@@ -5,8 +5,12 @@
 %%% {@link barrel_p2p_entity_partition}.
 %%%
 %%% <pre>
-%%%   in_store --- down ---> starting ---> ready ---> busy ---> ready
-%%%                 ^                       |  |
+%%%                                        open ---> recalling
+%%%                                        ^  |          |
+%%%                                        |  v          v
+%%%   in_store --- down ---> starting ---> ready &lt;-------+---- busy &lt;--&gt; batch ---> saving ---> ready
+%%%                 ^                       |  |  |              ^
+%%%                 |                       |  |  +--------------+
 %%%                 |                       |  +---> pausing ---> paused ---> ready
 %%%              backoff                    v                       |
 %%%                 ^                    stopping &lt;-----------------+
@@ -18,13 +22,20 @@
 %%% {@link handle/3} applies what has happened, and {@link advance/3} takes the next step that the
 %%% partition allows. The process gets one request at a time, so the others outlast its exit.
 %%%
+%%% In `open' the callers may call the process directly ({@link barrel_p2p_entity_latch}). {@link reclaim/1}
+%%% ends that before each event and each step. In `recalling' such a call may still run.
+%%%
+%%% Calls that follow each other in the queue are a batch (group commit). The process may leave their states
+%%% unsaved, and their replies are held here until it reports the save. A batch has only calls that were queued
+%%% when it began. So no reply waits for a callback that its own call has caused.
+%%%
 %%% With `memory', a key whose state no callback has changed runs no request while a rival of the partition
 %%% is known, or its states are on their way. The request would begin a second state, and one of the two
 %%% would be lost.
 -module(barrel_p2p_entity_key).
 
 %% API
--export([new/2, restore/3, handle/3, advance/3, export/1]).
+-export([new/2, restore/3, reclaim/1, handle/3, advance/3, open_if_idle/1, export/1]).
 %% Reading
 -export([key/1, pid/1, saved/1, is_restartable/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
 
@@ -33,10 +44,12 @@
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type depth() :: barrel_p2p_entity_server:depth().
 -type saved() :: barrel_p2p_entity_server:saved().
--type from() :: gen_server:from().
+-type from() :: barrel_p2p_entity_caller:caller().
 -type request() ::
     {call, from(), barrel_p2p_entity_server:arrival(), depth(), term()}
     | {cast, barrel_p2p_entity_server:stamp(), term()}
+    %% a direct call that has failed, or a held one
+    | {call, from()}
     | {delete, from() | none} | {load, from()} | {adopt, saved()}.
 -type event() ::
     {request, from(), barrel_p2p_entity_partition:request()}
@@ -46,7 +59,7 @@
     | {adopt, saved()}
     | {exit, Reason :: term()}
     | {timeout, reference()}
-    | {caller_down, from()}.
+    | {gave_up, from()}.
 %% With `serve' a request runs at no less than this depth. With `start' the process gets no request.
 -type order() :: {serve, depth()} | start | pause | stop | wait.
 %% What a successor needs besides the state: whether to start the key, and its requests without a caller.
@@ -57,13 +70,18 @@
     failure := barrel_p2p_entity_stats:failure() | undefined
 }.
 
+%% `Replies' are those that were sent with `gen_server:reply/2' since the call, the last first.
+-type held() :: {from(), barrel_p2p_entity_server:outcome(), Replies :: [barrel_p2p_entity_server:event()]}.
+
 -record(life, {
     key :: barrel_p2p_entity:key(),
     phase = down ::
         down | backoff | starting | ready | {busy, request()} | pausing | paused | stopping | {in_store, request()}
+        | open | recalling | batch | saving
         %% the process has sent its state, in a request that now fails, or after the order to stop
         | {ended, request() | ordered | none},
     pid :: pid() | undefined,
+    latch :: barrel_p2p_entity_latch:latch() | undefined,
     %% with `memory', until the process has started
     saved :: saved(),
     %% with `memory': that of the state in the process
@@ -72,9 +90,12 @@
     storage = new :: new | saved | deleted,
     queue = queue:new() :: queue:queue(request()),
     length = 0 :: non_neg_integer(),
+    %% the calls of the batch that have run, the last first, and its beginning
+    held = [] :: [held()],
+    batch_began = 0 :: barrel_p2p_entity_server:stamp(),
     %% the casts that the running deletion has overtaken
     skipped = [] :: [request()],
-    deferred = #{} :: #{from() => {Monitor :: reference(), At :: integer()}},
+    deferred = #{} :: #{from() => {barrel_p2p_entity_caller:watch(), At :: integer()}},
     %% unless `expired', the key has a process also without requests
     idle = expired :: reference() | never | expired,
     %% of the last command or reply
@@ -153,7 +174,7 @@ is_restartable(#life{}) -> false.
 -spec status(life()) -> asleep | quiet | ready | {working, depth()}.
 status(#life{phase = down, length = 0, idle = expired}) -> asleep;
 status(#life{phase = Phase}) when Phase =:= down; Phase =:= backoff; Phase =:= paused -> quiet;
-status(#life{phase = ready}) -> ready;
+status(#life{phase = Phase}) when Phase =:= ready; Phase =:= open -> ready;
 status(#life{phase = {busy, {call, _, _, Depth, _}}}) -> {working, Depth};
 status(#life{}) -> {working, 0}.
 
@@ -165,14 +186,19 @@ deepest_call(#life{queue = Queue}) ->
 %% @doc Returns the monotonic times at which the open replies were deferred.
 -spec deferred_at(life()) -> [integer()].
 deferred_at(#life{deferred = Deferred}) ->
-    [At || {_Monitor, At} <- maps:values(Deferred)].
+    [At || {_Watch, At} <- maps:values(Deferred)].
 
 %% @doc Whether the process has not finished a command for a minute.
 -spec is_stuck(life()) -> boolean().
+is_stuck(#life{phase = open, latch = Latch}) ->
+    barrel_p2p_entity_latch:is_taken(Latch) andalso
+        barrel_p2p_time:now_ms() - barrel_p2p_entity_latch:taken_at(Latch) >= ?STUCK_MS;
 is_stuck(#life{phase = Phase, used_at = UsedAt}) ->
     has_open_command(Phase) andalso barrel_p2p_time:now_ms() - UsedAt >= ?STUCK_MS.
 
 has_open_command({busy, _Request}) -> true;
+has_open_command(recalling) -> true;
+has_open_command(saving) -> true;
 has_open_command(pausing) -> true;
 has_open_command(stopping) -> true;
 has_open_command(_Phase) -> false.
@@ -192,6 +218,30 @@ info(#life{pid = Pid, length = Length} = Life) ->
 %%%===================================================================
 %%% Steps
 %%%===================================================================
+
+%% @doc Ends the phase `open'.
+-spec reclaim(life()) -> life().
+reclaim(#life{phase = open, pid = Pid, latch = Latch, used_at = UsedAt} = Life) ->
+    Outcome = barrel_p2p_entity_latch:reclaim(Latch),
+    Used = Life#life{used_at = max(UsedAt, barrel_p2p_entity_latch:taken_at(Latch))},
+    case Outcome of
+        closed ->
+            Used#life{phase = ready};
+        recalled ->
+            ok = barrel_p2p_entity_server:send(Pid, recall),
+            Used#life{phase = recalling}
+    end;
+reclaim(Life) ->
+    Life.
+
+%% @doc Begins the phase `open'. The partition does not see the success of a direct call, so that must not
+%% be the first of a new key, or follow a failure.
+-spec open_if_idle(life()) -> life().
+open_if_idle(#life{phase = ready, length = 0, storage = saved, failure = undefined, latch = Latch} = Life) ->
+    ok = barrel_p2p_entity_latch:open(Latch),
+    Life#life{phase = open};
+open_if_idle(Life) ->
+    Life.
 
 %% @doc Takes the next step, if the key does not wait for its process, a timer or a rival.
 -spec advance(order(), spec(), life()) -> life().
@@ -221,10 +271,17 @@ step({serve, _} = Order, Spec, #life{phase = paused} = Life) ->
     step(Order, Spec, command(resume, ready, Life));
 step({serve, _}, _Spec, #life{phase = ready, length = 0, idle = expired} = Life) ->
     command({after_messages, {stop, {shutdown, idle}}}, stopping, Life);
-step({serve, Least}, _Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
+step({serve, Least}, _Spec, #life{phase = batch, batch_began = Began} = Life) ->
+    case queue:peek(Life#life.queue) of
+        {value, {call, _, {_, Arrived}, _, _} = Call} when Arrived < Began -> run_call(Call, Least, shared, Life);
+        _ -> command(save, saving, Life)
+    end;
+step(_Order, _Spec, #life{phase = batch} = Life) ->
+    command(save, saving, Life);
+step({serve, Least}, Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
     case queue:get(Life#life.queue) of
-        {call, From, Arrival, Depth, Message} = Request ->
-            command({call, max(Depth, Least), From, Arrival, Message}, {busy, Request}, drop_first(Life));
+        {call, _, _, _, _} = Call ->
+            run_call(Call, Least, choose_save(Spec, Life), Life#life{batch_began = barrel_p2p_entity_server:stamp()});
         {cast, Arrived, Message} = Request ->
             command({cast, Least, Arrived, Message}, {busy, Request}, drop_first(Life));
         {delete, _} ->
@@ -250,6 +307,17 @@ step(stop, _Spec, #life{phase = Phase} = Life) when Phase =:= ready; Phase =:= p
 step(_Order, _Spec, Life) ->
     Life.
 
+run_call({call, From, Arrival, Depth, Message} = Call, Least, Save, Life) ->
+    command({call, Save, {max(Depth, Least), From, Arrival, Message}}, {busy, Call}, drop_first(Life)).
+
+choose_save(#{store := memory}, _Life) ->
+    own;
+choose_save(_Spec, #life{queue = Queue}) ->
+    case queue:peek(queue:drop(Queue)) of
+        {value, {call, _, _, _, _}} -> shared;
+        _ -> own
+    end.
+
 adopt({changed, Lost}, Spec, #life{key = Key, saved = {changed, Kept}} = Life) when Lost =/= Kept ->
     ok = barrel_p2p_entity_losses:report(Spec, [{Key, erlang:phash2(Lost)}]),
     Life;
@@ -263,17 +331,22 @@ command(Command, Phase, #life{pid = Pid} = Life) ->
 
 start_process(Phase, #{start_timeout := Timeout} = Spec, Life) ->
     try spawn_process(Phase, Spec, Life) of
-        Pid -> set_timer(Timeout, Life#life{phase = Phase, pid = Pid, history = history(Life)})
+        {Pid, Latch} -> set_timer(Timeout, Life#life{phase = Phase, pid = Pid, latch = Latch, history = history(Life)})
     catch
         error:system_limit -> handle_exit(Phase, system_limit, Spec, Life)
     end.
 
 spawn_process({in_store, {Step, _From}}, Spec, #life{key = Key}) ->
-    barrel_p2p_entity_server:start_in_store(Step, Spec, Key);
-spawn_process(starting, Spec, #life{key = Key, saved = Saved}) ->
+    {barrel_p2p_entity_server:start_in_store(Step, Spec, Key), undefined};
+spawn_process(starting, #{name := Name} = Spec, #life{key = Key, saved = Saved}) ->
     case has_room_for_process() of
-        true -> barrel_p2p_entity_server:start_link(Spec, Key, Saved);
-        false -> error(system_limit)
+        true ->
+            Latch = barrel_p2p_entity_latch:new(),
+            Pid = barrel_p2p_entity_server:start_link(Spec, Key, Saved, Latch),
+            ok = barrel_p2p_entity_latch:publish(Name, Key, Pid, Latch),
+            {Pid, Latch};
+        false ->
+            error(system_limit)
     end.
 
 has_room_for_process() ->
@@ -316,15 +389,29 @@ handle({request, From, Request}, Spec, Life) ->
     admit(From, Request, Spec, Life);
 handle({adopt, _} = Request, _Spec, Life) ->
     put_first(Request, Life);
-handle({done, _} = Event, Spec, #life{storage = new} = Life) ->
-    handle(Event, Spec, Life#life{storage = saved});
 handle({done, Outcome}, _Spec, #life{phase = {busy, Request}} = Life) ->
-    Ready = Life#life{phase = ready, used_at = barrel_p2p_time:now_ms(), failure = undefined},
-    finish_request(Outcome, caller(Request), Ready);
+    finish_request(Outcome, caller(Request), await_step(note_success(Life)));
+handle({held, Outcome}, _Spec, #life{phase = {busy, Call}, held = Held} = Life) ->
+    Life#life{phase = batch, held = [{caller(Call), Outcome, []} | Held]};
+handle({saved, Count}, Spec, #life{held = Held, phase = Phase} = Life) ->
+    {Unsaved, Saved} = lists:split(length(Held) - Count, Held),
+    Finish = fun(Call, Acc) -> finish_held(Call, Spec, Acc) end,
+    Finished = lists:foldr(Finish, note_success(Life#life{held = []}), Saved),
+    case Unsaved of
+        [] when Phase =:= batch; Phase =:= saving -> Finished#life{phase = ready};
+        _ -> Finished#life{held = Unsaved}
+    end;
+handle(recalled, _Spec, #life{phase = recalling} = Life) ->
+    Life#life{phase = ready, used_at = barrel_p2p_time:now_ms()};
+handle({deferred, From}, _Spec, Life) ->
+    finish_request(deferred, From, Life);
+handle({reply, _, _} = Reply, _Spec, #life{held = [{From, Outcome, Replies} | Earlier]} = Life) ->
+    Life#life{held = [{From, Outcome, [Reply | Replies]} | Earlier]};
 handle({reply, From, Reply}, _Spec, Life) ->
     ok = reply(From, {ok, Reply}),
     forget_deferred(From, Life#life{used_at = barrel_p2p_time:now_ms()});
-handle({caller_down, From}, _Spec, Life) ->
+handle({gave_up, From}, _Spec, Life) ->
+    ok = reply(From, {error, timeout}),
     forget_deferred(From, Life);
 handle({started, Given}, Spec, #life{phase = starting, timer = Timer} = Life) when Timer =/= expired ->
     Ready = Life#life{phase = ready, saved = undefined, storage = Given},
@@ -343,18 +430,23 @@ handle({ended, Where, Saved}, #{shutdown := Shutdown}, #life{phase = Phase} = Li
     set_timer(Shutdown, handle_end(Phase, Where, Life#life{saved = Saved}));
 handle({exit, killed}, Spec, #life{timer = expired} = Life) ->
     handle({exit, timeout}, Spec, Life);
-handle({exit, Reason}, Spec, #life{phase = Phase, deferred = Deferred} = Life) ->
+%% The last held call counts as the failure of the batch.
+handle({exit, _} = Exit, Spec, #life{phase = {ended, none}, held = [{From, _, _} | Earlier]} = Life) ->
+    handle(Exit, Spec, Life#life{phase = {ended, {call, From}}, held = Earlier});
+handle({exit, Reason}, #{name := Name} = Spec, #life{phase = Phase, deferred = Deferred} = Life) ->
+    ok = barrel_p2p_entity_latch:remove(Name, Life#life.key, Life#life.pid),
+    lists:foreach(fun({From, _, _}) -> reply(From, {error, Reason}) end, Life#life.held),
     Callers = maps:keys(Deferred),
     lists:foreach(fun(From) -> reply(From, {error, to_deferred_reason(Reason)}) end, Callers),
     Answered = lists:foldl(fun forget_deferred/2, report_unanswered(Reason, Spec, Life), Callers),
-    handle_exit(Phase, Reason, Spec, cancel_timer(Answered#life{phase = down, pid = undefined}));
+    handle_exit(Phase, Reason, Spec, cancel_timer(Answered#life{phase = down, pid = undefined, held = []}));
 handle({timeout, Timer}, _Spec, #life{timer = Timer, phase = backoff} = Life) ->
     Life#life{phase = down, timer = undefined};
 handle({timeout, Timer}, _Spec, #life{timer = Timer, pid = Pid} = Life) ->
     true = exit(Pid, kill),
     Life#life{timer = expired};
 handle({timeout, Timer}, #{idle := Idle}, #life{idle = Timer} = Life) ->
-    IsInUse = Life#life.length > 0 orelse Life#life.deferred =/= #{} orelse current_request(Life) =/= none,
+    IsInUse = Life#life.length > 0 orelse Life#life.deferred =/= #{} orelse is_in_request(Life),
     case barrel_p2p_time:time_left(Life#life.used_at + Idle) of
         _ when IsInUse -> Life#life{idle = start_timer(Idle, Life)};
         0 -> Life#life{idle = expired};
@@ -363,19 +455,36 @@ handle({timeout, Timer}, #{idle := Idle}, #life{idle = Timer} = Life) ->
 handle(_Outdated, _Spec, Life) ->
     Life.
 
+note_success(#life{storage = new} = Life) ->
+    note_success(Life#life{storage = saved});
+note_success(Life) ->
+    Life#life{used_at = barrel_p2p_time:now_ms(), failure = undefined}.
+
+await_step(#life{held = []} = Life) -> Life#life{phase = ready};
+await_step(Life) -> Life#life{phase = batch}.
+
+is_in_request(#life{phase = {busy, _}}) -> true;
+is_in_request(#life{phase = Phase}) -> Phase =:= recalling orelse Phase =:= saving.
+
+finish_held({From, Outcome, Replies}, Spec, Life) ->
+    lists:foldr(fun(Reply, Acc) -> handle(Reply, Spec, Acc) end, finish_request(Outcome, From, Life), Replies).
+
 finish_request({reply, Reply}, From, Life) ->
     ok = reply(From, {ok, Reply}),
     Life;
-finish_request(deferred, {Process, _} = From, #life{key = Key, deferred = Deferred} = Life) ->
-    Monitor = erlang:monitor(process, Process, [{tag, {?MODULE, Key, From}}]),
-    Life#life{deferred = Deferred#{From => {Monitor, Life#life.used_at}}};
+finish_request(abandoned, From, Life) ->
+    ok = reply(From, {error, timeout}),
+    Life;
+finish_request(deferred, From, #life{key = Key, deferred = Deferred} = Life) ->
+    Watch = barrel_p2p_entity_caller:watch(From, {?MODULE, Key, From}),
+    Life#life{deferred = Deferred#{From => {Watch, barrel_p2p_time:now_ms()}}};
 finish_request(noreply, _From, Life) ->
     Life.
 
 forget_deferred(From, #life{deferred = Deferred} = Life) ->
     case maps:take(From, Deferred) of
-        {{Monitor, _}, Rest} ->
-            true = erlang:demonitor(Monitor),
+        {{Watch, _}, Rest} ->
+            ok = barrel_p2p_entity_caller:unwatch(Watch),
             Life#life{deferred = Rest};
         error ->
             Life
@@ -434,14 +543,13 @@ put_first(Request, #life{queue = Queue, length = Length} = Life) ->
 drop_first(#life{queue = Queue, length = Length} = Life) ->
     Life#life{queue = queue:drop(Queue), length = Length - 1}.
 
-%% The process of a call exits at the caller's timeout.
 drop_abandoned(#life{length = 0} = Life) ->
     Life;
 drop_abandoned(#life{queue = Queue} = Life) ->
     From = caller(queue:get(Queue)),
-    case From =:= none orelse is_process_alive(element(1, From)) of
-        true -> Life;
-        false -> drop_abandoned(drop_first(Life))
+    case barrel_p2p_entity_caller:has_given_up(From) of
+        true -> drop_abandoned(finish_request(abandoned, From, drop_first(Life)));
+        false -> Life
     end.
 
 set_queue(Requests, Life) ->
@@ -451,17 +559,20 @@ current_request(#life{phase = {busy, Request}}) -> Request;
 current_request(#life{}) -> none.
 
 caller({call, From, _, _, _}) -> From;
+caller({call, From}) -> From;
 caller({delete, From}) -> From;
 caller({load, From}) -> From;
 caller(_Other) -> none.
 
-reply(none, _Result) -> ok;
-reply(From, Result) -> gen_server:reply(From, Result).
+reply(From, Result) ->
+    barrel_p2p_entity_caller:reply(From, Result).
 
 %%%===================================================================
 %%% Exits
 %%%===================================================================
 
+handle_end(_Recalling, {in_direct_call, From}, Life) ->
+    Life#life{phase = {ended, {call, From}}};
 handle_end({busy, Request}, in_request, Life) ->
     Life#life{phase = {ended, Request}};
 handle_end({busy, Unread}, waiting, Life) ->

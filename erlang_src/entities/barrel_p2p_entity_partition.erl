@@ -15,8 +15,9 @@
 %%% Only the trial has a time limit: the sync before it depends on other nodes, and says nothing about this one.
 %%% No request runs before `serving', because until then the predecessor may continue with its copy.
 %%%
-%%% Each reply passes this process, and it answers all begun requests before it exits. So a caller that
-%%% sees its orderly exit knows that the request has not run, and sends it to the successor.
+%%% The reply to each request that it has queued passes this process, and it answers all begun ones before it
+%%% exits. So a caller that sees its orderly exit knows that the request has not run, and sends it to the successor.
+%%% Only in `serving' does it let callers go straight to an idle key ({@link barrel_p2p_entity_latch}).
 %%%
 %%% The states of a partition that loses to a rival go there, because most keys were not used on both.
 %%% Until they have arrived, the requests to keys without a state wait ({@link barrel_p2p_entity_key}).
@@ -25,7 +26,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/2, request/4, reload_keys/1]).
+-export([start_link/2, send/4, reload_keys/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
 
@@ -76,27 +77,11 @@ start_link(Spec, _Partition) ->
     Options = [{hibernate_after, ?HIBERNATE_MS}, {spawn_opt, [{fullsweep_after, 0}]}],
     gen_server:start_link(?MODULE, Spec, Options).
 
-%% @doc Sends a request to the partition of a key, on any node. Runs in the caller.
--spec request(barrel_p2p_entity:name(), key(), request(), barrel_p2p_time:deadline()) ->
-    {ok, Reply :: term()} | {error, Reason :: term()}.
-request(Name, Key, Request, Deadline) ->
-    Find = fun() -> barrel_p2p_shard_children:find_target(Name, Key) end,
-    try barrel_p2p_child_call:request(Find, {entity, Key, Request}, Deadline) of
-        {reply, Result} ->
-            Result;
-        {failed, Reason} when Reason =:= shutdown; Reason =:= noproc ->
-            case barrel_p2p_child_slots:exists() andalso barrel_p2p_time:time_left(Deadline) =/= 0 of
-                true -> request(Name, Key, Request, Deadline);
-                false -> {error, noproc}
-            end;
-        {failed, Reason} ->
-            {error, Reason};
-        no_target ->
-            {error, noproc}
-    catch
-        %% the process of the call was not started
-        error:Limit when Limit =:= system_limit; Limit =:= {erpc, system_limit} -> {error, overloaded}
-    end.
+%% @doc Sends a request that has passed the gate. Asynchronous.
+-spec send(pid(), key(), request(), barrel_p2p_entity_caller:caller()) -> ok.
+send(Partition, Key, Request, Caller) ->
+    Partition ! {?MODULE, Key, Request, Caller},
+    ok.
 
 %% @doc Makes the running keys of this node start again, from their store. Runs in the caller.
 -spec reload_keys(barrel_p2p_entity_spec:spec()) -> ok.
@@ -119,15 +104,9 @@ init(Spec) ->
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
-handle_call({entity, Key, {call, _, _, _} = Request}, From, State) ->
-    {noreply, apply_event(Key, {request, From, Request}, State)};
-handle_call({entity, _Key, {adopt, States}}, _From, State) ->
-    {reply, {ok, ok}, absorb_rival(States, State)};
-handle_call({entity, Key, Request}, {Process, _} = From, State) ->
-    case is_process_alive(Process) of
-        true -> {noreply, apply_event(Key, {request, From, Request}, State)};
-        false -> {noreply, State}
-    end;
+%% From a node of the previous release.
+handle_call({entity, Key, Request}, From, State) ->
+    {noreply, handle_request(Key, Request, {gate, From}, State)};
 handle_call(is_empty, _From, #state{keys = Keys, asleep = Asleep} = State) ->
     {reply, map_size(Keys) + map_size(Asleep) =:= 0, State};
 handle_call(stats, _From, #state{keys = Keys, asleep = Asleep} = State) ->
@@ -144,6 +123,9 @@ handle_cast(Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> result().
+handle_info({?MODULE, Key, Request, Caller}, #state{spec = #{flags := Flags}} = State) ->
+    ok = barrel_p2p_child_context:set(answered, Flags),
+    {noreply, handle_request(Key, Request, Caller, State)};
 handle_info({barrel_p2p_entity_server, Pid, Event}, #state{pids = Pids} = State) when is_map_key(Pid, Pids) ->
     Key = map_get(Pid, Pids),
     Applied = apply_event(Key, Event, State),
@@ -156,7 +138,7 @@ handle_info({'EXIT', Pid, Exit}, #state{pids = Pids} = State) when is_map_key(Pi
 handle_info({timeout, Timer, {barrel_p2p_entity_key, Key}}, State) ->
     {noreply, apply_event(Key, {timeout, Timer}, State)};
 handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State) ->
-    {noreply, apply_event(Key, {caller_down, From}, State)};
+    {noreply, apply_event(Key, {gave_up, From}, State)};
 handle_info({barrel_p2p_child, Message}, State) ->
     {noreply, handle_runner(Message, State)};
 handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
@@ -200,10 +182,26 @@ await_exits(Count, #state{pids = Pids} = State) ->
 %%% Keys
 %%%===================================================================
 
+handle_request(_Key, {adopt, States}, Caller, State) ->
+    Absorbed = absorb_rival(States, State),
+    ok = barrel_p2p_entity_caller:reply(Caller, {ok, ok}),
+    Absorbed;
+handle_request(Key, Request, Caller, State) ->
+    case barrel_p2p_entity_caller:has_given_up(Caller) of
+        true ->
+            ok = barrel_p2p_entity_caller:reply(Caller, {error, timeout}),
+            State;
+        false ->
+            apply_event(Key, {request, Caller, Request}, State)
+    end.
+
 apply_event(Key, Event, #state{spec = Spec, keys = Keys} = State) ->
     case Keys of
-        #{Key := Life} -> poll_move(advance(barrel_p2p_entity_key:handle(Event, Spec, Life), State));
-        _ -> apply_event(Key, Event, wake(Key, State))
+        #{Key := Life} ->
+            Handled = barrel_p2p_entity_key:handle(Event, Spec, barrel_p2p_entity_key:reclaim(Life)),
+            poll_move(advance(Handled, State));
+        _ ->
+            apply_event(Key, Event, wake(Key, State))
     end.
 
 wake(Key, #state{keys = Keys, asleep = Asleep} = State) ->
@@ -211,7 +209,8 @@ wake(Key, #state{keys = Keys, asleep = Asleep} = State) ->
     State#state{keys = Keys#{Key => Life}, asleep = maps:remove(Key, Asleep)}.
 
 advance(Life, #state{spec = Spec, mode = serving} = State) ->
-    store(barrel_p2p_entity_key:advance({serve, 0}, Spec, Life), State);
+    Advanced = barrel_p2p_entity_key:advance({serve, 0}, Spec, Life),
+    store(barrel_p2p_entity_key:open_if_idle(Advanced), State);
 advance(Life, #state{spec = Spec, mode = {moving, Before}} = State) ->
     {Advanced, Move} = barrel_p2p_entity_move:advance(Life, Spec, Before),
     store(Advanced, State#state{mode = {moving, Move}});
@@ -221,7 +220,7 @@ advance(Life, State) ->
     store(Life, State).
 
 advance_all(#state{keys = Keys} = State) ->
-    lists:foldl(fun advance/2, State, maps:values(Keys)).
+    lists:foldl(fun advance/2, State, lists:map(fun barrel_p2p_entity_key:reclaim/1, maps:values(Keys))).
 
 store(Life, #state{keys = Keys, pids = Pids} = State) ->
     Key = barrel_p2p_entity_key:key(Life),

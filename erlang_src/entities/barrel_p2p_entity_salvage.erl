@@ -66,7 +66,7 @@ send_to_winner(_Name, error) ->
 send(_Name, []) ->
     ok;
 send(Name, [{Key, Request} | Later] = Requests) ->
-    case barrel_p2p_entity_partition:request(Name, Key, Request, barrel_p2p_time:deadline(?SEND_MS)) of
+    case barrel_p2p_entity_request:send(Name, Key, Request, barrel_p2p_time:deadline(?SEND_MS)) of
         {ok, ok} ->
             send(Name, Later);
         {error, Reason} ->

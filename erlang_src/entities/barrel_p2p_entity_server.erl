@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The process of one entity. It runs the callbacks and the store, for one request of its
-%%% partition at a time.
+%%% partition or one direct call at a time.
 %%%
 %%% The state of the `gen_server' is that of the callbacks, so that `sys' shows it. The rest is in the
 %%% process dictionary, where the partition can read the last state of a process that hangs.
@@ -12,15 +12,15 @@
 -behaviour(gen_server).
 
 %% By the partition
--export([start_link/3, start_in_store/3, stamp/0, send/2, interrupt/1]).
+-export([start_link/4, start_in_store/3, stamp/0, send/2, interrupt/1]).
 %% In the caller of the API
--export([begin_request/2, delete_after_callback/0]).
+-export([begin_request/2, call_directly/2, delete_after_callback/0]).
 %% Internal
 -export([run/2, load/1, delete/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
 
--export_type([command/0, event/0, depth/0, stamp/0, arrival/0, saved/0]).
+-export_type([command/0, event/0, outcome/0, depth/0, stamp/0, arrival/0, saved/0]).
 
 %% The tag of a reply has the form of `gen'.
 -dialyzer(no_improper_lists).
@@ -32,8 +32,15 @@
 -type arrival() :: {Caller :: pid(), stamp()}.
 %% An encoded dump. `initial': no callback has changed the state since the key was new.
 -type saved() :: {initial | changed, binary()} | undefined.
+-type caller() :: barrel_p2p_entity_caller:caller().
+-type call() :: {depth(), caller(), arrival(), Request :: term()}.
+-type outcome() :: {reply, term()} | deferred | abandoned | noreply.
 -type command() ::
-    {call, depth(), gen_server:from(), arrival(), Request :: term()}
+    %% with `shared', a further call or `save' follows the event `held'
+    {call, own | shared, call()}
+    | save
+    %% close the latch
+    | recall
     | {cast, depth(), Arrived :: stamp(), Request :: term()}
     | pause | resume | {stop, Reason :: term()}
     %% the command waits for an empty mailbox, because an entity may send its next step to itself
@@ -42,16 +49,22 @@
     {started, new | saved}
     %% the start has been in a request to another key of its kind for some time
     | start_waits
-    | {done, {reply, term()} | deferred | noreply}
-    | {reply, gen_server:from(), Reply :: term()}
+    | {done, outcome()}
+    %% a call has run, and its state is not saved; the states of the oldest such calls are saved
+    | {held, outcome()}
+    | {saved, Count :: pos_integer()}
+    %% a direct call has returned without a reply
+    | {deferred, caller()}
+    | {reply, caller(), Reply :: term()}
     | paused
+    | recalled
     %% with `memory': a callback has changed a state that was `initial'
     | changed
     %% `initial': an entity has deleted itself because it is new
     | {deleted, initial | changed}
     %% no further callback changes the state
     | {ended, phase(), saved()}.
--type phase() :: starting | waiting | in_request.
+-type phase() :: starting | waiting | in_request | {in_direct_call, caller()}.
 -type result() :: {noreply, term(), barrel_p2p_entity:action()} | {stop, term(), term()}.
 
 -record(entity, {
@@ -61,6 +74,11 @@
     backend :: memory | {module(), term()},
     reads :: confirmed | local,
     partition :: pid(),
+    %% for direct calls: the slot and the flags of the partition, and the last gate that was found there
+    latch :: barrel_p2p_entity_latch:latch() | undefined,
+    target :: barrel_p2p_child_call:target(),
+    flags :: barrel_p2p_child_context:flags() | undefined,
+    gate :: barrel_p2p_child_admission:gate() | undefined,
     %% receives the deferred replies
     alias :: reference() | undefined,
     %% `init' has asked for exit messages
@@ -78,6 +96,9 @@
     dump = new :: {saved | unsaved, term()} | new,
     history = initial :: initial | changed,
     version :: barrel_p2p_entity_store:version() | undefined,
+    %% the states and dumps after the held calls, the last first, and when the first of those began
+    held = [] :: [{term(), Dump :: term()}],
+    batch_began = 0 :: integer(),
     %% when the last request arrived, and when the last successful request to the store began
     requested_at = 0 :: stamp(),
     confirmed_at = 0 :: stamp()
@@ -90,6 +111,8 @@
 -define(SHRINK_MS, 100).
 -define(SMALL_HEAP_WORDS, 4096).
 -define(START_WAITS_MS, 500).
+%% A batch takes no further call after this time, which limits the delay of its first reply.
+-define(BATCH_MS, 50).
 %% The key serves no request while it empties its mailbox.
 -define(MESSAGES_MS, 2000).
 
@@ -98,9 +121,12 @@
 %%%===================================================================
 
 %% @doc Starts the process of a key, and does not wait for it.
--spec start_link(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), saved()) -> pid().
-start_link(Spec, Key, Saved) ->
-    proc_lib:spawn_link(?MODULE, run, [new(Spec, Key), Saved]).
+-spec start_link(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), saved(), barrel_p2p_entity_latch:latch()) ->
+    pid().
+start_link(#{name := Name, partitions := Size} = Spec, Key, Saved, Latch) ->
+    Target = {{ring, Name, Size}, erlang:phash2(Key, Size)},
+    Entity = (new(Spec, Key))#entity{latch = Latch, target = Target, flags = maps:get(flags, Spec, undefined)},
+    proc_lib:spawn_link(?MODULE, run, [Entity, Saved]).
 
 %% @doc Starts a linked process that loads a key from the store or removes it, and then exits with `normal'.
 -spec start_in_store(load | delete, barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key()) -> pid().
@@ -122,6 +148,12 @@ send(Pid, Command) ->
     Pid ! {?MODULE, Command},
     ok.
 
+%% @doc Sends the call of a caller that has taken the latch.
+-spec call_directly(pid(), call()) -> ok.
+call_directly(Pid, Call) ->
+    Pid ! {?MODULE, direct, Call},
+    ok.
+
 %% @doc Kills a process. The partition still gets `ended', with the state after the last finished callback.
 -spec interrupt(pid()) -> ok.
 interrupt(Pid) ->
@@ -131,7 +163,10 @@ interrupt(Pid) ->
 
 report_end(Pid, #entity{partition = Partition, phase = Phase} = Entity) ->
     Partition ! {?MODULE, Pid, {ended, Phase, encode(Entity)}},
-    ok;
+    case Phase of
+        {in_direct_call, Caller} -> barrel_p2p_entity_caller:refer(Caller, Partition);
+        _ -> ok
+    end;
 report_end(_Pid, undefined) ->
     ok.
 
@@ -231,6 +266,7 @@ load({History, Bytes}, Entity) ->
 %% For callers that have the pid.
 -spec handle_call(term(), gen_server:from(), term()) -> result().
 handle_call(Request, From, State) ->
+    ok = save_batch(),
     ok = update((get(?MODULE))#entity{requested_at = stamp()}),
     case run_call(Request, From, State) of
         {{reply, Reply}, Result} ->
@@ -242,6 +278,7 @@ handle_call(Request, From, State) ->
 
 -spec handle_cast(term(), term()) -> result().
 handle_cast(Request, State) ->
+    ok = save_batch(),
     run_and_save(handle_cast, Request, State).
 
 -spec handle_continue(term(), term()) -> result().
@@ -249,10 +286,18 @@ handle_continue(Continue, State) ->
     run_and_save(handle_continue, Continue, State).
 
 -spec handle_info(term(), term()) -> result().
+handle_info({?MODULE, direct, {_Depth, Caller, _Arrival, _Request} = Call}, State) ->
+    case admit_direct_call(get(?MODULE)) of
+        {ok, Admitted} ->
+            run_direct_call(Call, Admitted, State);
+        _Refused ->
+            ok = barrel_p2p_entity_caller:refuse(Caller),
+            keep(State)
+    end;
 handle_info({?MODULE, Request}, State) when element(1, Request) =:= call; element(1, Request) =:= cast ->
     Entity = get(?MODULE),
-    case barrel_p2p_entity_store:admit(Entity#entity.backend) of
-        {ok, Backend} -> handle_command(Request, Entity#entity{backend = Backend}, State);
+    case admit(Entity) of
+        {ok, Admitted} -> handle_command(Request, Admitted, State);
         %% the partition still has the request
         superseded -> handle_command({stop, shutdown}, Entity, State)
     end;
@@ -267,7 +312,7 @@ handle_info({'EXIT', _Pid, Reason} = Message, State) ->
     case get(?MODULE) of
         #entity{traps_exits = true} -> handle_message(Message, State);
         _ when Reason =:= normal -> keep(State);
-        _ -> {stop, Reason, State}
+        _ -> stop_after_batch(Reason, State)
     end;
 handle_info(Message, State) ->
     handle_message(Message, State).
@@ -276,19 +321,25 @@ handle_info(Message, State) ->
 terminate(Reason, State) ->
     #entity{name = Name, key = Key, module = Module} = Entity = get(?MODULE),
     ok = report_end(self(), Entity),
+    %% the partition may have been killed
+    ok = barrel_p2p_entity_latch:remove(Name, Key, self()),
     %% a crash report shows the dictionary, also if `format_status' hides the state
     _ = erase(?MODULE),
     _ = put(?ENDED, {Name, Key}),
     %% these are of a callback that has crashed
     _ = take_replies(),
     case barrel_p2p_callback:exists(Module, terminate, 2) of
-        true -> Module:terminate(barrel_p2p_entity_store:unwrap_exit(Reason), State);
+        true -> Module:terminate(barrel_p2p_entity_store:unwrap_exit(Reason), choose_last_state(State, Entity));
         false -> ok
     end,
     ok = forward_replies(Entity),
     %% OTP 25.2 never frees an alias with which its process has exited
     _ = unalias(Entity#entity.alias),
     ok.
+
+%% The held calls fail.
+choose_last_state(_Unsaved, #entity{held = [_ | _], state = {ok, Saved}}) -> Saved;
+choose_last_state(State, #entity{}) -> State.
 
 -spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(Status) ->
@@ -313,7 +364,8 @@ approve_changes(_Given, Returned) ->
 approve(Term) ->
     barrel_p2p_redact:choose(barrel_p2p_redact:approve(Term), Term).
 
-unwrap_message(message, {?MODULE, {call, _Depth, _From, _Caller, Request}}) -> Request;
+unwrap_message(message, {?MODULE, {call, _Save, {_Depth, _Caller, _Arrival, Request}}}) -> Request;
+unwrap_message(message, {?MODULE, direct, {_Depth, _Caller, _Arrival, Request}}) -> Request;
 unwrap_message(message, {?MODULE, {cast, _Depth, _Arrived, Request}}) -> Request;
 unwrap_message(_Item, Value) -> Value.
 
@@ -328,18 +380,31 @@ add_key(Status) ->
 %%% Commands
 %%%===================================================================
 
-%% The process of a call exits at the caller's timeout.
-handle_command({call, Depth, {Process, _} = From, {Caller, Arrived}, Request}, Entity, State) ->
-    #entity{alias = Alias} = Entity,
-    case is_process_alive(Process) of
-        true ->
-            ok = update(Entity#entity{phase = in_request, depth = Depth, requested_at = Arrived}),
-            %% `gen_server:reply/2' sends to the alias, so a deferred reply also follows the save
-            {Outcome, Result} = run_call(Request, {Caller, [[alias | Alias], ?MODULE, From]}, State),
-            finish_request(Outcome, Result);
-        false ->
-            finish_request(noreply, keep(State))
+%% The admission of the first call of a batch covers the others.
+admit(#entity{backend = Backend, held = []} = Entity) ->
+    case barrel_p2p_entity_store:admit(Backend) of
+        {ok, Backend} -> {ok, Entity};
+        {ok, Admitted} -> {ok, Entity#entity{backend = Admitted}};
+        superseded -> superseded
     end;
+admit(Entity) ->
+    {ok, Entity}.
+
+handle_command({call, Save, {Depth, Caller, {Pid, Arrived}, Request}}, Entity, State) ->
+    case barrel_p2p_entity_caller:has_given_up(Caller) of
+        true ->
+            finish_request(abandoned, keep(State));
+        false ->
+            ok = update(Entity#entity{phase = in_request, depth = Depth, requested_at = Arrived}),
+            run_queued_call(Save, Request, make_from(Pid, Caller, Entity), State)
+    end;
+handle_command(save, _Entity, State) ->
+    ok = save_batch(),
+    keep(State);
+handle_command(recall, #entity{latch = Latch}, State) ->
+    ok = barrel_p2p_entity_latch:close(Latch),
+    ok = notify(recalled),
+    keep(State);
 %% No caller would repeat a cast that has run on an old state. If the confirmation fails, the partition still
 %% has the cast, and runs it after the next load.
 handle_command({cast, Depth, Arrived, Request}, Entity, State) ->
@@ -403,10 +468,17 @@ run_cast(Request, State) ->
             erlang:raise(exit, Exit, Stack)
     end.
 
+%% `gen_server:reply/2' sends to the alias, so a deferred reply also follows the save.
+make_from(Pid, Caller, #entity{alias = Alias}) ->
+    {Pid, [[alias | Alias], ?MODULE, Caller]}.
+
 finish_request(Outcome, Result) ->
     ok = notify({done, Outcome}),
-    ok = update((get(?MODULE))#entity{phase = waiting, depth = 0, write = once}),
+    ok = end_request(),
     Result.
+
+end_request() ->
+    update((get(?MODULE))#entity{phase = waiting, depth = 0, write = once}).
 
 keep(State) ->
     {noreply, State, (get(?MODULE))#entity.timeout}.
@@ -429,10 +501,157 @@ update(Entity) ->
     ok.
 
 %%%===================================================================
+%%% Direct calls
+%%%===================================================================
+
+%% The call meets the same conditions as one that passes the gate and the partition.
+admit_direct_call(#entity{latch = Latch} = Entity) ->
+    case barrel_p2p_entity_latch:admits_call(Latch) andalso not awaits_rival(Entity) andalso pass_gate(Entity) of
+        {ok, Passed} -> admit(Passed);
+        _ -> refused
+    end.
+
+awaits_rival(#entity{backend = memory, history = initial, flags = Flags}) ->
+    barrel_p2p_child_context:access(Flags) =/= open;
+awaits_rival(#entity{}) ->
+    false.
+
+pass_gate(#entity{gate = undefined, target = {Set, Index}, partition = Partition} = Entity) ->
+    case barrel_p2p_child_admission:find(Set, Index) of
+        {ok, Gate} ->
+            IsOwn = barrel_p2p_child_admission:child(Gate) =:= Partition,
+            case IsOwn andalso barrel_p2p_child_admission:check(Gate) of
+                ok -> {ok, Entity#entity{gate = Gate}};
+                _ -> refused
+            end;
+        error ->
+            refused
+    end;
+pass_gate(#entity{gate = Gate} = Entity) ->
+    case barrel_p2p_child_admission:check(Gate) of
+        ok -> {ok, Entity};
+        %% the runner may have replaced it
+        _ -> pass_gate(Entity#entity{gate = undefined})
+    end.
+
+run_direct_call({Depth, Caller, {Pid, Arrived}, Request}, #entity{latch = Latch} = Entity, State) ->
+    case barrel_p2p_entity_caller:has_given_up(Caller) of
+        true ->
+            finish_direct_call({error, timeout}, Caller, Latch, keep(State));
+        false ->
+            ok = update(Entity#entity{phase = {in_direct_call, Caller}, depth = Depth, requested_at = Arrived}),
+            ok = barrel_p2p_entity_latch:mark_begun(Arrived, Latch),
+            {Outcome, Result} = run_call(Request, make_from(Pid, Caller, Entity), State),
+            ok = end_request(),
+            case Outcome of
+                {reply, Reply} -> finish_direct_call({ok, Reply}, Caller, Latch, Result);
+                deferred -> defer_direct_call(Caller, Entity, Result)
+            end
+    end.
+
+%% The latch is free before the reply, so that the next call of this caller finds it so.
+finish_direct_call(Answer, Caller, Latch, Result) ->
+    ok = barrel_p2p_entity_latch:release(Latch),
+    ok = barrel_p2p_entity_caller:reply(Caller, Answer),
+    Result.
+
+%% The latch stays taken, so that no move overlooks the open reply.
+defer_direct_call(Caller, #entity{partition = Partition}, Result) ->
+    ok = notify({deferred, Caller}),
+    ok = barrel_p2p_entity_caller:refer(Caller, Partition),
+    Result.
+
+%%%===================================================================
+%%% Batches
+%%%===================================================================
+
+%% The first request of a process has its own save, which a store may treat as that of `init'.
+run_queued_call(Save, Request, From, State) ->
+    case get(?MODULE) of
+        #entity{state = Saved} when Save =:= own; Saved =:= none ->
+            {Outcome, Result} = run_call(Request, From, State),
+            finish_request(Outcome, Result);
+        #entity{held = []} = Entity ->
+            ok = update(Entity#entity{batch_began = barrel_p2p_time:now_ms()}),
+            run_in_batch(Request, From, State);
+        #entity{} ->
+            run_in_batch(Request, From, State)
+    end.
+
+run_in_batch(Request, From, State) ->
+    try
+        {_Outcome, Unsaved} = Returned = parse_call_result(run_callback(handle_call, [Request, From, State])),
+        {Returned, prepare_save(Unsaved, get(?MODULE))}
+    of
+        {{Outcome, {noreply, Next, Action}}, {ok, Dump}} ->
+            hold(Outcome, Next, Dump, Action);
+        {{Outcome, Result}, own} ->
+            ok = save_batch(),
+            finish_request(Outcome, apply_result(Result))
+    catch
+        Class:Reason:Stack ->
+            ok = save_batch(),
+            erlang:raise(Class, Reason, Stack)
+    end.
+
+%% `dump' runs for each call, so that its crash fails only that call.
+prepare_save({stop, _Reason, _State}, _Entity) -> own;
+prepare_save(_Result, #entity{write = delete}) -> own;
+prepare_save({noreply, State, _Action}, #entity{held = [], state = {ok, State}}) -> own;
+prepare_save({noreply, State, _Action}, #entity{held = [{State, Dump} | _]}) -> {ok, Dump};
+prepare_save({noreply, State, _Action}, Entity) -> {ok, dump(State, Entity)}.
+
+hold(Outcome, State, Dump, Action) ->
+    #entity{held = Held, batch_began = Began} = Entity = get(?MODULE),
+    ok = notify({held, Outcome}),
+    ok = update(plan_shrink(Action, set_timeout(Action, Entity#entity{held = [{State, Dump} | Held]}))),
+    ok = end_request(),
+    case is_continue(Action) orelse barrel_p2p_time:now_ms() - Began >= ?BATCH_MS of
+        true -> ok = save_batch();
+        false -> ok
+    end,
+    {noreply, State, Action}.
+
+is_continue({continue, _}) -> true;
+is_continue(_Action) -> false.
+
+%% Precedes each callback that is not a call of the batch.
+save_batch() ->
+    save_held(lists:reverse((get(?MODULE))#entity.held)).
+
+%% A state that is too large fails no earlier call.
+save_held([]) ->
+    ok;
+save_held(Oldest) ->
+    #entity{held = Held, write = Write} = Entity = get(?MODULE),
+    {State, Dump} = lists:last(Oldest),
+    Count = length(Oldest),
+    try confirm(write(Dump, Entity#entity{state = {ok, State}, write = once})) of
+        Saved ->
+            ok = update(Saved#entity{held = lists:sublist(Held, length(Held) - Count), write = Write}),
+            notify({saved, Count})
+    catch
+        exit:Exit:Stack when Count > 1 ->
+            case barrel_p2p_entity_store:unwrap_exit(Exit) of
+                {save_failed, too_large} -> lists:foreach(fun save_held/1, halve(Oldest));
+                _ -> erlang:raise(exit, Exit, Stack)
+            end
+    end.
+
+halve(List) ->
+    {First, Second} = lists:split(length(List) div 2, List),
+    [First, Second].
+
+stop_after_batch(Reason, State) ->
+    ok = save_batch(),
+    {stop, Reason, State}.
+
+%%%===================================================================
 %%% Callbacks
 %%%===================================================================
 
 handle_message(Message, State) ->
+    ok = save_batch(),
     #entity{name = Name, key = Key, module = Module} = get(?MODULE),
     case barrel_p2p_callback:exists(Module, handle_info, 2) of
         true ->
@@ -448,19 +667,20 @@ handle_message(Message, State) ->
     end.
 
 run_call(Request, From, State) ->
-    case run_callback(handle_call, [Request, From, State]) of
-        {reply, Reply, Next} ->
-            {{reply, Reply}, continue(Next, infinity)};
-        {reply, Reply, Next, Action} = Result ->
-            {{reply, Reply}, continue(Next, check_action(handle_call, Action, Result))};
-        {stop, Reason, Reply, Next} ->
-            {{reply, Reply}, stop(Reason, Next)};
-        Result ->
-            {deferred, apply_result(handle_call, Result)}
-    end.
+    {Outcome, Result} = parse_call_result(run_callback(handle_call, [Request, From, State])),
+    {Outcome, apply_result(Result)}.
+
+parse_call_result({reply, Reply, State}) ->
+    {{reply, Reply}, {noreply, State, infinity}};
+parse_call_result({reply, Reply, State, Action} = Result) ->
+    {{reply, Reply}, {noreply, State, check_action(handle_call, Action, Result)}};
+parse_call_result({stop, Reason, Reply, State}) ->
+    {{reply, Reply}, {stop, Reason, State}};
+parse_call_result(Result) ->
+    {deferred, parse_result(handle_call, Result)}.
 
 run_and_save(Callback, Message, State) ->
-    apply_result(Callback, run_callback(Callback, [Message, State])).
+    apply_result(parse_result(Callback, run_callback(Callback, [Message, State]))).
 
 run_callback(Callback, Arguments) ->
     try
@@ -469,14 +689,17 @@ run_callback(Callback, Arguments) ->
         throw:Result -> Result
     end.
 
-apply_result(_Callback, {noreply, State}) ->
-    continue(State, infinity);
-apply_result(Callback, {noreply, State, Action} = Result) ->
-    continue(State, check_action(Callback, Action, Result));
-apply_result(_Callback, {stop, Reason, State}) ->
-    stop(Reason, State);
-apply_result(Callback, Result) ->
+parse_result(_Callback, {noreply, State}) ->
+    {noreply, State, infinity};
+parse_result(Callback, {noreply, State, Action} = Result) ->
+    {noreply, State, check_action(Callback, Action, Result)};
+parse_result(_Callback, {stop, _Reason, _State} = Result) ->
+    Result;
+parse_result(Callback, Result) ->
     refuse_result(Callback, Result).
+
+apply_result({noreply, State, Action}) -> continue(State, Action);
+apply_result({stop, Reason, State}) -> stop(Reason, State).
 
 continue(State, Action) ->
     case get(?MODULE) of
@@ -491,7 +714,7 @@ continue(State, Action) ->
 plan_shrink(infinity, #entity{shrink = none} = Entity) ->
     _ = erlang:start_timer(?SHRINK_MS, self(), {?MODULE, shrink}),
     Entity#entity{shrink = planned};
-plan_shrink(infinity, Entity) ->
+plan_shrink(infinity, #entity{shrink = planned} = Entity) ->
     Entity#entity{shrink = postponed};
 plan_shrink(_Action, Entity) ->
     Entity.

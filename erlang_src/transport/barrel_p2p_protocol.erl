@@ -68,6 +68,7 @@ table() ->
         {barrel_p2p_job_quorum, vote, 2},
 
         %% entities
+        {barrel_p2p_entity_relay, start, 0},
         {barrel_p2p_entity_stats, count, 1},
         {barrel_p2p_entity_loss_list, accept, 2},
         {barrel_p2p_entity_losses, accept, 2},

@@ -337,7 +337,10 @@ the_save_of_a_cast_is_repeated_and_its_callback_is_not() ->
 a_hanging_callback_is_reported_and_can_be_deleted() ->
     start(#{}),
     1 = call(a, add),
-    {parent, Partition} = process_info(block(a), parent),
+    Pid = block(a),
+    %% any request makes the partition copy the time of the direct call
+    Pid = barrel_p2p_entity:whereis(name, a),
+    {parent, Partition} = process_info(Pid, parent),
     %% the monotonic times of the key are its only negative fields
     Age = fun(_Key, Life) -> list_to_tuple([if Field < 0 -> Field - 60000; true -> Field end || Field <- tuple_to_list(Life)]) end,
     sys:replace_state(Partition, fun(State) ->

@@ -154,7 +154,7 @@ the_fence_of_a_removed_version_is_not_used_again() ->
     ?assertEqual(2, call(a, add)),
     [_, {Removed, 2}] = list_states(a),
     ok = barrel_p2p_map:remove(states, {a, Removed}),
-    _ = barrel_p2p_entity_partition:request(name, a, load, barrel_p2p_time:deadline(30000)),
+    _ = barrel_p2p_entity_request:send(name, a, load, barrel_p2p_time:deadline(30000)),
     ?assertEqual(2, call(a, add)),
     [_, {Next, 2}] = list_states(a),
     ?assert(barrel_p2p_fences:to_ms(Next) > barrel_p2p_fences:to_ms(Removed)).
