@@ -324,13 +324,7 @@ list_specs_named(Name) ->
     [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name].
 
 request(Name, Key, Request, Timeout) ->
-    case barrel_p2p_canonical:is_too_deep(Key) of
-        true ->
-            {error, too_deep};
-        false ->
-            Normal = barrel_p2p_canonical:normalize(Key),
-            barrel_p2p_entity_request:send(Name, Normal, Request, barrel_p2p_time:deadline(Timeout))
-    end.
+    barrel_p2p_entity_request:send(Name, Key, Request, barrel_p2p_time:deadline(Timeout)).
 
 unwrap({ok, Reply}, _Function, _Arguments) -> Reply;
 unwrap({error, Reason}, Function, Arguments) -> exit({Reason, {?MODULE, Function, Arguments}}).

@@ -7,16 +7,14 @@
 
 %% API
 -export([reply/2, has_given_up/1, watch/2, unwatch/1]).
-%% About a direct call
--export([refuse/1, refer/2]).
+%% For `barrel_p2p_entity_delivery'
+-export([refuse/2, refer/2]).
 
--export_type([caller/0, answer/0, result/0, watch/0]).
+-export_type([caller/0, result/0, watch/0]).
 
 %% For a node of the previous release, a process of `barrel_p2p_gate' waits. It exits at the timeout.
 -type caller() :: {Alias :: reference(), barrel_p2p_time:deadline()} | {gate, gen_server:from()}.
 -type result() :: {ok, Reply :: term()} | {error, Reason :: term()}.
-%% An alias gets `{Alias, Answer}'.
--type answer() :: result() | not_run | {begun, Partition :: pid()}.
 -opaque watch() :: {timer | monitor, reference()} | none.
 
 %% @doc Ends a request. One that is dropped at its timeout also needs this, because a relay has no timer.
@@ -50,10 +48,10 @@ unwatch({timer, Timer}) ->
 unwatch(none) ->
     ok.
 
-%% @doc Makes the caller send its call to the partition.
--spec refuse(caller()) -> ok.
-refuse(Caller) ->
-    send(Caller, not_run).
+%% @doc Makes the caller send its request again: to the local partition, or after `refused' to any node.
+-spec refuse(caller(), not_run | refused) -> ok.
+refuse(Caller, Refusal) ->
+    send(Caller, Refusal).
 
 %% @doc Makes the caller wait for the partition, which has been notified of the begun call.
 -spec refer(caller(), Partition :: pid()) -> ok.

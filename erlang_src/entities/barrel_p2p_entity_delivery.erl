@@ -1,77 +1,107 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The way of one request to a key on this node. Runs in a local caller, or in
+%%% @doc Delivers one request to a key on this node. Runs in a local caller, or in
 %%% {@link barrel_p2p_entity_relay} for a remote one.
 %%%
+%%% An attempt takes one <em>way</em>, and monitors the process at its end:
+%%%
 %%% <pre>
-%%%            a call takes the latch               it is deferred, or has failed
-%%%   start ---------------------------> direct --------------------------------> begun
-%%%     |                                  | it has not run
-%%%     +<---------------------------------+
-%%%     |  the gate is open
-%%%     +--------------------> queued
-%%%     |  it is shut
-%%%     +--------------------> at_gate ---> start
+%%%   direct   the process of an idle key; `not_run' if that refuses the call, or exits before it
+%%%     |
+%%%     +---&gt;  begun: the call is deferred or has failed, and the partition answers it
+%%%   queue    the partition, which answers all begun requests before an orderly exit
+%%%   gate     the runner, while the gate is shut; `not_run' when it opens
 %%% </pre>
 %%%
-%%% Each stage monitors one process: that of the key, the partition, or one that waits for the gate.
-%%% A partition answers all begun requests before it exits, so its orderly exit refuses a queued one.
+%%% After `not_run' the next attempt takes the way of {@link find_queue/1}.
 -module(barrel_p2p_entity_delivery).
 
 %% API
--export([run/2, start/3, handle_message/2]).
-%% Internal: the body of a process
--export([await_gate/2]).
+-export([find_direct/3, find_queue/1, run/4]).
+%% For a process that waits for many requests
+-export([start/4, handle_message/2, finish/2]).
 
--export_type([envelope/0, delivery/0, result/0]).
+-export_type([way/0, result/0]).
 
+-type key() :: barrel_p2p_entity:key().
+-type request() :: barrel_p2p_entity_partition:request().
 -type deadline() :: barrel_p2p_time:deadline().
--type target() :: barrel_p2p_child_call:target().
-%% Without a target, only a direct call is tried.
--type envelope() ::
-    {barrel_p2p_entity:name(), barrel_p2p_entity:key(), barrel_p2p_entity_request:send(), target()}.
-%% After `refused' the request has not run, and may be repeated.
+%% After `refused' the request has not run, and may be repeated on any node.
 -type result() :: {reply, barrel_p2p_entity_caller:result()} | {failed, Reason :: term()} | refused.
 
--record(delivery, {
-    envelope :: envelope(),
-    caller :: {Alias :: reference(), deadline()},
-    stage ::
-        {direct, barrel_p2p_entity_server:stamp(), barrel_p2p_entity_latch:latch()} | begun | queued | at_gate,
-    monitor :: reference()
-}).
-
--opaque delivery() :: #delivery{}.
-
--type step() :: {wait, delivery()} | {done, result()}.
+-opaque way() ::
+    {direct, pid(), barrel_p2p_entity_latch:latch(), barrel_p2p_entity_server:stamp()}
+    | {begun, Monitor :: reference()}
+    | {queue, Partition :: pid()}
+    | {gate, Runner :: pid(), barrel_p2p_child_slots:slot()}.
 
 %%%===================================================================
-%%% API
+%%% Ways
 %%%===================================================================
 
-%% @doc Delivers a request, and waits for its result. It leaves no message behind.
--spec run(envelope(), deadline()) -> result().
-run(Envelope, Deadline) ->
-    Alias = alias(),
-    Result = await(Alias, start(Envelope, Alias, Deadline), Deadline),
-    true = unalias(Alias),
+%% @doc Takes the latch of an idle key for a call. An attempt must follow `ok'.
+-spec find_direct(barrel_p2p_entity:name(), key(), request()) -> {ok, way()} | error.
+find_direct(Name, Key, {call, _Pid, _Depth, _Request}) ->
+    case barrel_p2p_entity_latch:take(Name, Key) of
+        {ok, Pid, Latch} -> {ok, {direct, Pid, Latch, barrel_p2p_entity_server:stamp()}};
+        error -> error
+    end;
+find_direct(_Name, _Key, _Request) ->
+    error.
+
+%% @doc Returns the way to a partition.
+-spec find_queue(barrel_p2p_child_call:target()) -> {ok, way()} | refused.
+find_queue({Set, Index}) ->
+    case barrel_p2p_child_admission:find_child(Set, Index) of
+        {ok, Partition} -> {ok, {queue, Partition}};
+        shut -> find_gate(barrel_p2p_child_slots:slot(Set, Index));
+        refused -> refused
+    end.
+
+find_gate(Slot) ->
+    case barrel_p2p_child_slots:get_runner(Slot) of
+        #{pid := Runner} -> {ok, {gate, Runner, Slot}};
+        undefined -> refused
+    end.
+
+process({direct, Pid, _Latch, _Stamp}) -> Pid;
+process({queue, Partition}) -> Partition;
+process({gate, Runner, _Slot}) -> Runner.
+
+%%%===================================================================
+%%% Attempts
+%%%===================================================================
+
+%% @doc Makes an attempt, and waits for its result. It leaves no message behind.
+-spec run(way(), key(), request(), deadline()) -> result() | not_run.
+run(Way, Key, Request, Deadline) ->
+    %% made here, so that a long mailbox is not searched
+    Alias = erlang:monitor(process, process(Way), [{alias, explicit_unalias}]),
+    ok = send(Way, Key, Request, {Alias, Deadline}),
+    Result = await(Alias, Way, Deadline),
     ok = flush(Alias),
     Result.
 
-await(_Alias, {done, Result}, _Deadline) ->
-    Result;
-await(Alias, {wait, Delivery}, Deadline) ->
-    receive
-        {Alias, _Answer} = Message -> await(Alias, handle_message(Message, Delivery), Deadline);
-        {Alias, _, process, _, _} = Message -> await(Alias, handle_message(Message, Delivery), Deadline)
-    after barrel_p2p_time:time_left(Deadline) ->
-        ok = end_stage(Delivery),
-        expire(Delivery)
+await(Alias, Way, Deadline) ->
+    Step =
+        receive
+            {Alias, _Answer} = Message -> handle_message(Message, Way);
+            {'DOWN', Alias, process, _, _} = Message -> handle_message(Message, Way);
+            {Alias, _Monitor, process, _, _} = Message -> handle_message(Message, Way)
+        after barrel_p2p_time:time_left(Deadline) ->
+            {done, expire(Way)}
+        end,
+    case Step of
+        {wait, Next} ->
+            await(Alias, Next, Deadline);
+        {done, Result} ->
+            ok = finish(Alias, Way),
+            Result
     end.
 
-expire(#delivery{stage = at_gate}) -> refused;
-expire(#delivery{}) -> {failed, timeout}.
+expire({gate, _Runner, _Slot}) -> refused;
+expire(_Way) -> {failed, timeout}.
 
 flush(Alias) ->
     receive
@@ -79,92 +109,65 @@ flush(Alias) ->
     after 0 -> ok
     end.
 
-%% @doc Begins a delivery. Until `done', pass each tuple that begins with `Alias' to {@link handle_message/2}.
--spec start(envelope(), Alias :: reference(), deadline()) -> step().
-start({Name, Key, {call, Pid, Depth, Request}, _Target} = Envelope, Alias, Deadline) ->
-    Caller = {Alias, Deadline},
-    case barrel_p2p_entity_latch:take(Name, Key, barrel_p2p_time:now_ms()) of
-        {ok, Process, Latch} ->
-            Stamp = barrel_p2p_entity_server:stamp(),
-            Step = enter({direct, Stamp, Latch}, Process, Envelope, Caller),
-            ok = barrel_p2p_entity_server:call_directly(Process, {Depth, Caller, {Pid, Stamp}, Request}),
-            Step;
-        error ->
-            pass_gate(Envelope, Caller)
-    end;
-start(Envelope, Alias, Deadline) ->
-    pass_gate(Envelope, {Alias, Deadline}).
+%% @doc Begins an attempt. Its messages are the `DOWN' of the returned alias, and tuples that begin with that.
+-spec start(way(), key(), request(), deadline()) -> Alias :: reference().
+start(Way, Key, Request, Deadline) ->
+    Alias = erlang:monitor(process, process(Way), [{alias, explicit_unalias}]),
+    ok = send(Way, Key, Request, {Alias, Deadline}),
+    Alias.
 
-%% @doc Takes the next step.
--spec handle_message(tuple(), delivery()) -> step().
-handle_message({_Alias, Answer}, Delivery) ->
-    ok = end_stage(Delivery),
-    handle_answer(Answer, Delivery);
-handle_message({_Alias, _Monitor, process, _, Reason}, #delivery{stage = Stage} = Delivery) ->
-    handle_exit(Stage, Reason, Delivery).
+send({direct, Process, _Latch, Stamp}, _Key, {call, Pid, Depth, Request}, Caller) ->
+    barrel_p2p_entity_server:call_directly(Process, {Depth, Caller, {Pid, Stamp}, Request});
+send({queue, Partition}, Key, Request, Caller) ->
+    barrel_p2p_entity_partition:send(Partition, Key, Request, Caller);
+%% The runner forgets a waiter only when that exits, so the waiter must not be the caller.
+send({gate, _Runner, Slot}, _Key, _Request, Caller) ->
+    case barrel_p2p_spawn:if_possible(fun() -> spawn(fun() -> await_gate(Slot, Caller) end) end) of
+        {ok, _Waiter} -> ok;
+        {error, system_limit} -> barrel_p2p_entity_caller:reply(Caller, {error, overloaded})
+    end.
 
-%%%===================================================================
-%%% Stages
-%%%===================================================================
+await_gate(Slot, {_Alias, Deadline} = Caller) ->
+    %% the stop of the caller's application would kill this process
+    true = group_leader(whereis(init), self()),
+    case barrel_p2p_child_runner:await_gate(Slot, barrel_p2p_time:time_left(Deadline)) of
+        open -> barrel_p2p_entity_caller:refuse(Caller, not_run);
+        _EndedOrRefused -> barrel_p2p_entity_caller:refuse(Caller, refused)
+    end.
 
-handle_answer(not_run, #delivery{envelope = Envelope, caller = Caller}) ->
-    pass_gate(Envelope, Caller);
-handle_answer({begun, Partition}, #delivery{envelope = Envelope, caller = Caller}) ->
-    enter(begun, Partition, Envelope, Caller);
-handle_answer(Result, _Delivery) ->
-    {done, {reply, Result}}.
+%% @doc Applies a message of an attempt. {@link finish/2} must follow `done'.
+-spec handle_message(tuple(), way()) -> {wait, way()} | {done, result() | not_run}.
+handle_message({Alias, {begun, Partition}}, {direct, _Pid, _Latch, _Stamp}) ->
+    true = erlang:demonitor(Alias, [flush]),
+    {wait, {begun, erlang:monitor(process, Partition, [{tag, Alias}])}};
+%% An interruption can repeat the notice.
+handle_message({_Alias, {begun, _Partition}}, Way) ->
+    {wait, Way};
+handle_message({_Alias, Refusal}, _Way) when Refusal =:= not_run; Refusal =:= refused ->
+    {done, Refusal};
+handle_message({_Alias, Result}, _Way) ->
+    {done, {reply, Result}};
+handle_message({_Tag, _Monitor, process, _, Reason}, Way) ->
+    {done, handle_exit(Reason, Way)}.
 
-handle_exit({direct, Stamp, Latch}, Reason, #delivery{envelope = Envelope, caller = Caller}) ->
+handle_exit(Reason, {direct, _Pid, Latch, Stamp}) ->
     case barrel_p2p_entity_latch:has_begun(Stamp, Latch) of
-        true -> {done, {reply, {error, barrel_p2p_entity_store:unwrap_exit(Reason)}}};
-        false -> pass_gate(Envelope, Caller)
+        true -> {reply, {error, barrel_p2p_entity_store:unwrap_exit(Reason)}};
+        false -> not_run
     end;
 %% `noproc' would tell the caller that the call has not run.
-handle_exit(begun, noproc, _Delivery) ->
-    {done, {reply, {error, interrupted}}};
-handle_exit(begun, Reason, _Delivery) ->
-    {done, {reply, {error, Reason}}};
-handle_exit(queued, noproc, _Delivery) ->
-    {done, refused};
-handle_exit(queued, Reason, _Delivery) ->
-    {done, {failed, Reason}};
-handle_exit(at_gate, open, #delivery{envelope = Envelope, caller = Caller}) ->
-    pass_gate(Envelope, Caller);
-handle_exit(at_gate, _EndedOrRefused, _Delivery) ->
-    {done, refused}.
+handle_exit(noproc, {begun, _Monitor}) -> {reply, {error, interrupted}};
+handle_exit(Reason, {begun, _Monitor}) -> {reply, {error, Reason}};
+handle_exit(noproc, {queue, _Partition}) -> refused;
+handle_exit(Reason, {queue, _Partition}) -> {failed, Reason};
+handle_exit(_Reason, {gate, _Runner, _Slot}) -> refused.
 
-pass_gate({_Name, _Key, _Request, undefined}, _Caller) ->
-    {done, refused};
-pass_gate({_Name, Key, Request, {Set, Index}} = Envelope, Caller) ->
-    case barrel_p2p_child_admission:find_child(Set, Index) of
-        {ok, Partition} ->
-            Step = enter(queued, Partition, Envelope, Caller),
-            ok = barrel_p2p_entity_partition:send(Partition, Key, Request, Caller),
-            Step;
-        shut ->
-            wait_at_gate(Envelope, Caller);
-        refused ->
-            {done, refused}
-    end.
-
-%% The runner forgets a waiter when that exits, so the waiter must not be the caller.
-wait_at_gate({_Name, _Key, _Request, Target} = Envelope, {Alias, Deadline} = Caller) ->
-    try spawn_opt(?MODULE, await_gate, [Target, Deadline], [{monitor, [{tag, Alias}]}]) of
-        {_Waiter, Monitor} -> {wait, #delivery{envelope = Envelope, caller = Caller, stage = at_gate, monitor = Monitor}}
-    catch
-        error:system_limit -> {done, {failed, overloaded}}
-    end.
-
-%% @private
--spec await_gate(target(), deadline()) -> no_return().
-await_gate({Set, Index}, Deadline) ->
-    Slot = barrel_p2p_child_slots:slot(Set, Index),
-    exit(barrel_p2p_child_runner:await_gate(Slot, barrel_p2p_time:time_left(Deadline))).
-
-enter(Stage, Process, Envelope, {Alias, _Deadline} = Caller) ->
-    Monitor = erlang:monitor(process, Process, [{tag, Alias}]),
-    {wait, #delivery{envelope = Envelope, caller = Caller, stage = Stage, monitor = Monitor}}.
-
-end_stage(#delivery{monitor = Monitor}) ->
-    true = erlang:demonitor(Monitor, [flush]),
+%% @doc Ends an attempt. An answer that has already arrived stays in the mailbox.
+-spec finish(Alias :: reference(), way()) -> ok.
+finish(Alias, Way) ->
+    true = erlang:demonitor(monitor_of(Way, Alias), [flush]),
+    true = unalias(Alias),
     ok.
+
+monitor_of({begun, Monitor}, _Alias) -> Monitor;
+monitor_of(_Way, Alias) -> Alias.

@@ -25,7 +25,7 @@
 %% By the partition
 -export([new/0, publish/4, remove/3, open/1, reclaim/1, is_taken/1, taken_at/1]).
 %% By a caller
--export([take/3, has_begun/2]).
+-export([take/2, has_begun/2]).
 %% By the process of the key
 -export([admits_call/1, mark_begun/2, release/1, close/1]).
 %% Internal
@@ -97,17 +97,17 @@ taken_at(Latch) ->
     atomics:get(Latch, ?TAKEN_AT).
 
 %% @doc Reserves the process of a key for one call. `error': it is busy, or not on this node.
--spec take(name(), key(), Now :: integer()) -> {ok, pid(), latch()} | error.
-take(Name, Key, Now) ->
+-spec take(name(), key()) -> {ok, pid(), latch()} | error.
+take(Name, Key) ->
     case barrel_p2p_ets:lookup(?TABLE, {Name, Key}) of
-        [{_, {Pid, Latch}}] -> take_if_free(Pid, Latch, Now);
+        [{_, {Pid, Latch}}] -> take_if_free(Pid, Latch);
         [] -> error
     end.
 
-take_if_free(Pid, Latch, Now) ->
+take_if_free(Pid, Latch) ->
     case atomics:compare_exchange(Latch, ?STATE, ?FREE, ?TAKEN) of
         ok ->
-            ok = atomics:put(Latch, ?TAKEN_AT, Now),
+            ok = atomics:put(Latch, ?TAKEN_AT, barrel_p2p_time:now_ms()),
             {ok, Pid, Latch};
         _NotFree ->
             error

@@ -22,10 +22,19 @@
 %% Internal: the body of the process
 -export([run/0, loop/1]).
 
+-export_type([envelope/0]).
+
+-type envelope() :: {
+    barrel_p2p_entity:name(),
+    barrel_p2p_entity:key(),
+    barrel_p2p_entity_partition:request(),
+    barrel_p2p_child_call:target()
+}.
+-type request() :: {ReplyTo :: reference(), envelope(), barrel_p2p_time:deadline()}.
+
 -record(state, {
     mode = detached :: detached | {attached, Client :: pid()} | retiring,
-    %% by their local aliases, with those of their callers
-    deliveries = #{} :: #{reference() => {ReplyTo :: reference(), barrel_p2p_entity_delivery:delivery()}},
+    deliveries = #{} :: #{Alias :: reference() => {request(), barrel_p2p_entity_delivery:way()}},
     %% the processes that send a result
     senders = 0 :: non_neg_integer()
 }).
@@ -77,10 +86,12 @@ handle_idle(#state{mode = {attached, Client}} = State) ->
 handle_idle(#state{mode = detached}) ->
     ok.
 
-handle_message({request, ReplyTo, Envelope, Timeout}, State) ->
-    Alias = alias(),
-    Step = barrel_p2p_entity_delivery:start(Envelope, Alias, barrel_p2p_time:deadline(Timeout)),
-    apply_step(Step, Alias, ReplyTo, State);
+handle_message({request, ReplyTo, {Name, Key, Message, _Target} = Envelope, Timeout}, State) ->
+    Request = {ReplyTo, Envelope, barrel_p2p_time:deadline(Timeout)},
+    case barrel_p2p_entity_delivery:find_direct(Name, Key, Message) of
+        {ok, Way} -> start_delivery(Way, Request, State);
+        error -> apply_result(not_run, Request, State)
+    end;
 handle_message({attach, Client}, State) ->
     _ = erlang:monitor(process, Client, [{tag, client_down}]),
     State#state{mode = {attached, Client}};
@@ -88,18 +99,42 @@ handle_message(close, State) ->
     State#state{mode = detached};
 handle_message({sender_down, _Monitor, process, _, _}, #state{senders = Senders} = State) ->
     State#state{senders = Senders - 1};
-handle_message(Message, #state{deliveries = Deliveries} = State) when is_map_key(element(1, Message), Deliveries) ->
-    Alias = element(1, Message),
-    {ReplyTo, Delivery} = map_get(Alias, Deliveries),
-    apply_step(barrel_p2p_entity_delivery:handle_message(Message, Delivery), Alias, ReplyTo, State);
-handle_message(_AfterItsResult, State) ->
+handle_message({'DOWN', Alias, process, _, _} = Message, State) ->
+    continue_delivery(Alias, Message, State);
+handle_message(Message, State) when is_reference(element(1, Message)) ->
+    continue_delivery(element(1, Message), Message, State);
+handle_message(Message, State) ->
+    ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     State.
 
-apply_step({wait, Delivery}, Alias, ReplyTo, #state{deliveries = Deliveries} = State) ->
-    State#state{deliveries = Deliveries#{Alias => {ReplyTo, Delivery}}};
-apply_step({done, Result}, Alias, ReplyTo, #state{deliveries = Deliveries} = State) ->
-    true = unalias(Alias),
-    send(ReplyTo, {ReplyTo, Result}, State#state{deliveries = maps:remove(Alias, Deliveries)}).
+start_delivery(Way, {_ReplyTo, {_Name, Key, Message, _Target}, Deadline} = Request, State) ->
+    Alias = barrel_p2p_entity_delivery:start(Way, Key, Message, Deadline),
+    put_delivery(Alias, Request, Way, State).
+
+put_delivery(Alias, Request, Way, #state{deliveries = Deliveries} = State) ->
+    State#state{deliveries = Deliveries#{Alias => {Request, Way}}}.
+
+continue_delivery(Alias, Message, #state{deliveries = Deliveries} = State) ->
+    case maps:take(Alias, Deliveries) of
+        {{Request, Way}, Others} ->
+            case barrel_p2p_entity_delivery:handle_message(Message, Way) of
+                {wait, Next} ->
+                    put_delivery(Alias, Request, Next, State);
+                {done, Result} ->
+                    ok = barrel_p2p_entity_delivery:finish(Alias, Way),
+                    apply_result(Result, Request, State#state{deliveries = Others})
+            end;
+        error ->
+            State
+    end.
+
+apply_result(not_run, {_ReplyTo, {_Name, _Key, _Message, Target}, _Deadline} = Request, State) ->
+    case barrel_p2p_entity_delivery:find_queue(Target) of
+        {ok, Way} -> start_delivery(Way, Request, State);
+        refused -> apply_result(refused, Request, State)
+    end;
+apply_result(Result, {ReplyTo, _Envelope, _Deadline}, State) ->
+    send(ReplyTo, {ReplyTo, Result}, State).
 
 send(To, Message, State) ->
     case send_at_once(To, Message) of

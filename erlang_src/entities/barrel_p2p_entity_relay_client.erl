@@ -3,7 +3,7 @@
 %%%
 %%% @doc Sends requests to the {@link barrel_p2p_entity_relay} of another node. {@link call/3} runs in the caller.
 %%%
-%%% A monitor on another node would suspend a caller while the channel is full. So all callers monitor one local
+%%% A monitor on another node would suspend a caller while the channel is full. So the callers monitor one local
 %%% <em>stand-in</em>, which exits with the relay, with its channel, and at the verdict that the node is
 %%% unreachable. No message passes through it.
 -module(barrel_p2p_entity_relay_client).
@@ -13,6 +13,8 @@
 
 -type deadline() :: barrel_p2p_time:deadline().
 
+%% Most calls have ended after this time. Only the others monitor the stand-in.
+-define(QUICK_MS, 50).
 %% The node of the key is looked up again at this interval while no relay starts.
 -define(OPEN_MS, 500).
 %% A node without relays is asked again after this time, because it may have been upgraded.
@@ -24,7 +26,7 @@
 
 %% @doc Delivers a request on another node, and waits for its result. After `previous_release' nothing
 %% was sent. Raises `system_limit' if either node has no room for a process that it needs.
--spec call(node(), barrel_p2p_entity_delivery:envelope(), deadline()) ->
+-spec call(node(), barrel_p2p_entity_relay:envelope(), deadline()) ->
     barrel_p2p_entity_delivery:result() | previous_release.
 call(Node, Envelope, Deadline) ->
     %% holders and rings follow the directory with a delay
@@ -35,7 +37,7 @@ call(Node, Envelope, Deadline) ->
     end.
 
 call(Relay, StandIn, Envelope, Deadline) ->
-    Alias = erlang:monitor(process, StandIn, [{alias, demonitor}]),
+    Alias = alias([reply]),
     Timeout = barrel_p2p_time:time_left(Deadline),
     Result =
         case send(Relay, {request, Alias, Envelope, Timeout}, Timeout) of
@@ -44,7 +46,7 @@ call(Relay, StandIn, Envelope, Deadline) ->
             timeout -> {failed, timeout};
             unreachable -> {failed, {nodedown, node(Relay)}}
         end,
-    true = erlang:demonitor(Alias, [flush]),
+    _ = unalias(Alias),
     receive
         {Alias, Late} -> Late
     after 0 -> Result
@@ -64,8 +66,18 @@ send_by_proxy(Relay, Message, Timeout) ->
 
 await(Alias, Relay, StandIn, Deadline) ->
     receive
+        {Alias, Result} -> Result
+    after min(?QUICK_MS, barrel_p2p_time:time_left(Deadline)) ->
+        Monitor = erlang:monitor(process, StandIn, [{tag, Alias}]),
+        Result = await_slow(Alias, Relay, StandIn, Deadline),
+        true = erlang:demonitor(Monitor, [flush]),
+        Result
+    end.
+
+await_slow(Alias, Relay, StandIn, Deadline) ->
+    receive
         {Alias, Result} -> Result;
-        {'DOWN', Alias, process, _, _} -> forget(Relay, StandIn, {failed, {nodedown, node(Relay)}})
+        {Alias, _Monitor, process, _, _} -> forget(Relay, StandIn, {failed, {nodedown, node(Relay)}})
     after barrel_p2p_time:time_left(Deadline) ->
         {failed, timeout}
     end.

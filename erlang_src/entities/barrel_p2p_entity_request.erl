@@ -11,14 +11,26 @@
 -type key() :: barrel_p2p_entity:key().
 -type request() :: barrel_p2p_entity_partition:request().
 
-%% @doc Sends a request to a key in its normal form, and waits for the result. The request runs at most once.
+%% @doc Sends a request to a key, and waits for the result. The request runs at most once.
 -spec send(name(), key(), request(), barrel_p2p_time:deadline()) -> barrel_p2p_entity_caller:result().
 send(Name, Key, Request, Deadline) ->
-    %% a key that runs here needs no lookup of its partition
-    case barrel_p2p_entity_delivery:run({Name, Key, Request, undefined}, Deadline) of
+    case call_directly(Name, Key, Request, Deadline) of
         {reply, Result} -> Result;
         {failed, Reason} -> {error, Reason};
-        refused -> route(Name, Key, Request, Deadline)
+        not_run -> normalize_and_route(Name, Key, Request, Deadline)
+    end.
+
+%% A key that is found here has its normal form.
+call_directly(Name, Key, Request, Deadline) ->
+    case barrel_p2p_entity_delivery:find_direct(Name, Key, Request) of
+        {ok, Way} -> barrel_p2p_entity_delivery:run(Way, Key, Request, Deadline);
+        error -> not_run
+    end.
+
+normalize_and_route(Name, Key, Request, Deadline) ->
+    case barrel_p2p_canonical:is_too_deep(Key) of
+        true -> {error, too_deep};
+        false -> route(Name, barrel_p2p_canonical:normalize(Key), Request, Deadline)
     end.
 
 route(Name, Key, Request, Deadline) ->
@@ -41,11 +53,22 @@ route(Name, Key, Request, Deadline) ->
         error:Limit when Limit =:= system_limit; Limit =:= {erpc, system_limit} -> {error, overloaded}
     end.
 
-send_once({_Name, _Key, _Request, Target} = Envelope, Deadline) ->
+send_once({_Name, Key, Request, Target} = Envelope, Deadline) ->
     case barrel_p2p_child_call:locate(Target) of
-        {local, _Gate} -> barrel_p2p_entity_delivery:run(Envelope, Deadline);
+        {local, _Gate} -> send_local(Target, Key, Request, Deadline);
         {remote, Node} -> send_remote(Node, Envelope, Deadline);
         nowhere -> refused
+    end.
+
+send_local(Target, Key, Request, Deadline) ->
+    case barrel_p2p_entity_delivery:find_queue(Target) of
+        {ok, Way} ->
+            case barrel_p2p_entity_delivery:run(Way, Key, Request, Deadline) of
+                not_run -> send_local(Target, Key, Request, Deadline);
+                Result -> Result
+            end;
+        refused ->
+            refused
     end.
 
 send_remote(Node, {_Name, Key, Request, Target} = Envelope, Deadline) ->

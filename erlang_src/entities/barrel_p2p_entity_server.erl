@@ -291,7 +291,7 @@ handle_info({?MODULE, direct, {_Depth, Caller, _Arrival, _Request} = Call}, Stat
         {ok, Admitted} ->
             run_direct_call(Call, Admitted, State);
         _Refused ->
-            ok = barrel_p2p_entity_caller:refuse(Caller),
+            ok = barrel_p2p_entity_caller:refuse(Caller, not_run),
             keep(State)
     end;
 handle_info({?MODULE, Request}, State) when element(1, Request) =:= call; element(1, Request) =:= cast ->
