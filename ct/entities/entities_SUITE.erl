@@ -28,6 +28,7 @@ groups() ->
         {deploys, [sequence], [
             running_keys_start_on_their_new_node_and_idle_ones_keep_their_states,
             chains_of_calls_and_ordered_casts_pass_drains_and_a_stop,
+            calls_that_share_saves_pass_drains_and_a_stop,
             a_slow_callback_holds_up_its_move_and_no_other_key,
             a_move_waits_for_a_deferred_reply_and_not_for_a_long_poll,
             a_version_whose_entities_cannot_start_does_not_pass_a_drain,
@@ -97,6 +98,20 @@ chains_of_calls_and_ordered_casts_pass_drains_and_a_stop(Config) ->
     Rounds = stop_players(Config, C, Players),
     ?assertEqual(Rounds, run(Config, C, fun() -> [call({casts, Player}, get) || Player <- keys()] end)),
     ?assertEqual(2 * lists:sum(Rounds), run(Config, C, fun() -> lists:sum(each(get)) end)).
+
+%% Two keys get the calls of all three nodes, and a third one mostly direct calls.
+calls_that_share_saves_pass_drains_and_a_stop(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    start(Config, A, #{store => open_map(Config, A)}),
+    Play = fun(1, _Round) -> call(lone, add); (Player, _Round) -> call(Player rem 2, add) end,
+    Players = [{Node, start_players(Config, Node, Play)} || Node <- Nodes],
+    await_equal(Config, C, fun() -> call(lone, get) > 0 end, true),
+    start(Config, B, #{store => open_map(Config, B)}),
+    ?assertEqual(#{}, drain(Config, A, #{})),
+    ok = run(Config, A, fun barrel_p2p:undrain/0),
+    _ = run(Config, B, fun stop/0),
+    Rounds = lists:append([stop_players(Config, Node, Pids) || {Node, Pids} <- Players]),
+    ?assertEqual(lists:sum(Rounds), run(Config, C, fun() -> lists:sum([call(Key, get) || Key <- [0, 1, lone]]) end)).
 
 a_slow_callback_holds_up_its_move_and_no_other_key(Config) ->
     [A, B, C] = ?config(nodes, Config),

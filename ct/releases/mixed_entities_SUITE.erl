@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The map store of entities beside a node of the previous release. `make compat' runs the suite.
+%%% Entities beside a node of the previous release. `make compat' runs the suite.
 -module(mixed_entities_SUITE).
 -tier(slow).
 
@@ -11,7 +11,7 @@
 %% common_test
 -export([suite/0, all/0, init_per_suite/1, end_per_suite/1]).
 %% Cases
--export([each_version_understands_the_receipts_of_the_other/1]).
+-export([each_version_understands_the_receipts_of_the_other/1, each_version_calls_the_keys_of_the_other/1]).
 
 -define(WAIT_MS, 60000).
 -define(KEYS, [added, converted, deleted, toggled]).
@@ -20,7 +20,7 @@ suite() ->
     [{timetrap, {minutes, 5}}].
 
 all() ->
-    [each_version_understands_the_receipts_of_the_other].
+    [each_version_understands_the_receipts_of_the_other, each_version_calls_the_keys_of_the_other].
 
 init_per_suite(Config) ->
     compat_nodes:skip_without_previous(Config).
@@ -43,6 +43,17 @@ each_version_understands_the_receipts_of_the_other(Config) ->
     ?assertEqual([4, {loads, 4}, 1, off], cluster:run(New, fun() -> [call(Key, get) || Key <- ?KEYS] end)),
     cluster:await_equal(New, fun count_states/0, length(?KEYS), ?WAIT_MS),
     ?assertEqual({ok, []}, cluster:call(New, barrel_p2p_entity, losses, [counters])).
+
+each_version_calls_the_keys_of_the_other(Config) ->
+    Old = start(Config, released, compat_nodes:previous()),
+    New = start(Config, current, compat_nodes:new()),
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    compat_nodes:await_members([Old, New]),
+    ok = cluster:run(Old, fun start_entities/0),
+    ?assertEqual({Old, 40}, cluster:run(New, fun send_each_request/0)),
+    ok = cluster:run(New, fun start_entities/0),
+    {ok, _} = cluster:call(Old, barrel_p2p, drain, [#{timeout => ?WAIT_MS}]),
+    ?assertEqual({New, 80}, cluster:run(Old, fun send_each_request/0)).
 
 take_turn({Turn, Node}) ->
     ok = cluster:run(Node, fun start_entities/0),
@@ -71,6 +82,18 @@ start_entities() ->
     {ok, _} = supervisor:start_child(kernel_safe_sup, Child#{id := counters}),
     undefined = barrel_p2p_entity:whereis(counters, any),
     ok.
+
+%% Returns the node of the key, and its count.
+send_each_request() ->
+    Calls = [erpc:send_request(node(), fun() -> call(shared, add) end) || _ <- lists:seq(1, 39)],
+    ?assertEqual(39, length(lists:usort(lists:map(fun erpc:receive_response/1, Calls)))),
+    ok = barrel_p2p_entity:cast(counters, shared, add),
+    ?assertEqual(ok, call(shared, fun(From, Count) -> gen_server:reply(From, ok), {noreply, Count} end)),
+    ?assertExit({timeout, _}, barrel_p2p_entity:call(counters, shared, fun(_, Count) -> {noreply, Count} end, 100)),
+    ?assertExit({on_purpose, _}, call(shared, crash)),
+    ok = barrel_p2p_entity:delete(counters, other),
+    Count = call(shared, get),
+    {node(barrel_p2p_entity:whereis(counters, shared)), Count}.
 
 find_sweeper() ->
     barrel_p2p_entity_spec:fetch(barrel_p2p_entity_map_sweeper, barrel_p2p_entity_spec:find(counters)).

@@ -36,7 +36,11 @@ groups() ->
             a_full_channel_holds_up_no_server,
             a_claim_and_a_reservation_end_with_the_verdict_on_their_holder,
             a_reservation_that_the_verdict_has_ended_does_not_stay,
-            a_call_to_a_child_fails_with_the_verdict_and_runs_once
+            a_call_to_a_child_fails_with_the_verdict_and_runs_once,
+            a_call_to_an_entity_spawns_no_process,
+            a_call_to_an_entity_fails_with_the_verdict_and_runs_once,
+            a_full_channel_holds_up_no_entity,
+            a_relay_that_is_killed_or_idle_is_replaced
         ]}
     ].
 
@@ -236,9 +240,73 @@ a_call_to_a_child_fails_with_the_verdict_and_runs_once(Config) ->
     cluster:await_equal(A, fun() -> Call(count) end, 1, ?WAIT_MS),
     ?assertEqual([], mailbox(A, Caller)).
 
+a_call_to_an_entity_spawns_no_process(Config) ->
+    {A, B} = ?config(nodes, Config),
+    Child = barrel_p2p_entity:child_spec(#{name => carts, module => test_entity, store => memory, partitions => 1}),
+    {ok, _} = cluster:call(B, supervisor, start_child, [kernel_safe_sup, Child]),
+    Relay = find_relay(A, B),
+    CountSpawns = fun(Pid, Work) ->
+        Tracer = spawn_link(timer, sleep, [infinity]),
+        1 = erlang:trace(Pid, true, [procs, {tracer, Tracer}]),
+        Work(),
+        1 = erlang:trace(Pid, false, [procs]),
+        Delivered = erlang:trace_delivered(Pid),
+        receive {trace_delivered, _, Delivered} -> process_info(Tracer, message_queue_len) end
+    end,
+    Call = fun() -> [call_entity(get) || _ <- lists:seq(1, 100)] end,
+    ?assertEqual({message_queue_len, 0}, cluster:run(A, fun() -> CountSpawns(self(), Call) end)),
+    ?assertEqual({message_queue_len, 0}, cluster:run(B, CountSpawns, [Relay, fun() -> erpc:call(A, Call) end])),
+    Echo = fun() -> Large = rand:bytes(5 bsl 20), call_entity({run, fun() -> Large end}) =:= Large end,
+    ?assert(cluster:run(A, Echo)).
+
+%% The first call is in the channel, and the second waits for room in it.
+a_call_to_an_entity_fails_with_the_verdict_and_runs_once(Config) ->
+    {A, B} = ?config(nodes, Config),
+    0 = cluster:run(A, fun call_entity/1, [get]),
+    Reader = stop_reading(B),
+    Sent = start_waiting(A, fun() -> call_entity(add) end, {barrel_p2p_entity_relay_client, await_slow}),
+    ok = fill_channel(A, B),
+    Blocked = start_waiting(A, fun() -> call_entity(get) end),
+    Timed = fun() -> barrel_p2p_entity:call(carts, key, get, 100) end,
+    ?assertMatch({exit, {timeout, _}}, cluster:run(A, fun try_call/1, [Timed])),
+    ok = set_status(A, B, unreachable),
+    ?assertMatch([{exit, {{nodedown, B}, _}}, {exit, {{nodedown, B}, _}}], [await_result(A, Pid) || Pid <- [Sent, Blocked]]),
+    ok = resume(A, B, Reader),
+    cluster:await_equal(A, fun() -> call_entity(get) end, 1, ?WAIT_MS),
+    ?assertEqual([[], []], [mailbox(A, Pid) || Pid <- [Sent, Blocked]]).
+
+a_full_channel_holds_up_no_entity(Config) ->
+    {A, B} = ?config(nodes, Config),
+    ok = cluster:run(A, fun call_entity/1, [{set, 0}]),
+    Reader = stop_reading(A),
+    ok = fill_channel(B, A),
+    Await = {barrel_p2p_entity_relay_client, await_slow},
+    Callers = [start_waiting(A, fun() -> call_entity(add) end, Await) || _ <- [1, 2, 3]],
+    cluster:await_equal(B, fun() -> call_entity(get) end, 3, ?WAIT_MS),
+    ok = resume(B, A, Reader),
+    ?assertEqual([{ok, 1}, {ok, 2}, {ok, 3}], [await_result(A, Pid) || Pid <- Callers]).
+
+a_relay_that_is_killed_or_idle_is_replaced(Config) ->
+    {A, B} = ?config(nodes, Config),
+    Killed = find_relay(A, B),
+    Defer = fun() -> call_entity(fun(_From, State) -> {noreply, State} end) end,
+    Caller = start_waiting(A, Defer, {barrel_p2p_entity_relay_client, await_slow}),
+    true = cluster:call(B, erlang, exit, [Killed, kill]),
+    ?assertMatch({exit, {{nodedown, B}, _}}, await_result(A, Caller)),
+    Idle = find_relay(A, B),
+    cluster:await_equal(B, {erlang, is_process_alive, [Idle]}, false, 3 * ?WAIT_MS),
+    ?assertEqual(3, length(lists:usort([Killed, Idle, find_relay(A, B)]))).
+
 %%%===================================================================
 %%% Helpers
 %%%===================================================================
+
+find_relay(A, B) ->
+    cluster:run(A, fun() ->
+        _ = call_entity(get),
+        {relay, Relay, _StandIn} = barrel_p2p_rows:get(barrel_p2p_entity_relay_client, B),
+        Relay
+    end).
 
 stop_reading(Node) ->
     {Holder, _Readers} = cluster:stop_reading(Node),
@@ -280,9 +348,12 @@ mailbox(Node, Pid) ->
 
 %% Returns a process that waits in `Fun' for the verdict. It lives on with its result.
 start_waiting(Node, Fun) ->
+    start_waiting(Node, Fun, {?REMOTE, await_verdict}).
+
+start_waiting(Node, Fun, Place) ->
     cluster:run(Node, fun() ->
         Pid = spawn(fun() -> put(result, try_call(Fun)), timer:sleep(infinity) end),
-        ok = await_watching(Pid),
+        ok = await_function(Pid, Place),
         Pid
     end).
 
@@ -294,14 +365,20 @@ await_result(Node, Pid) ->
 
 %% The next functions run on a node.
 
+call_entity(Request) ->
+    barrel_p2p_entity:call(carts, key, Request, infinity).
+
 put_status(Node, Status) ->
     {ok, Member} = barrel_p2p_directory:lookup(Node),
     barrel_p2p_directory:put(Node, Member#{status := Status}).
 
 await_watching(Pid) ->
+    await_function(Pid, {?REMOTE, await_verdict}).
+
+await_function(Pid, {Module, Function}) ->
     Check = fun() ->
         case process_info(Pid, current_function) of
-            {current_function, {?REMOTE, await_verdict, _}} -> {done, ok};
+            {current_function, {Module, Function, _}} -> {done, ok};
             Other -> {again, Other}
         end
     end,

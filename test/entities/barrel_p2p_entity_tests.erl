@@ -65,7 +65,25 @@ entities_test_() ->
         fun a_failed_deletion_keeps_the_earlier_casts/0,
         fun each_key_of_a_map_is_listed_once/0,
         fun a_map_that_hides_or_mixes_entries_is_refused/0,
-        fun a_refused_start_frees_its_name_before_its_process_exits/0
+        fun a_refused_start_frees_its_name_before_its_process_exits/0,
+        fun a_call_to_an_idle_key_needs_no_other_process/0,
+        fun a_direct_call_overtakes_no_cast/0,
+        fun a_direct_call_does_not_pass_a_shut_gate/0,
+        fun an_unread_direct_call_outlasts_a_crash_and_a_kill/0,
+        fun a_begun_direct_call_is_not_repeated_after_any_exit/0,
+        fun a_direct_call_that_has_timed_out_is_not_begun_and_leaves_no_message/0,
+        fun a_caller_that_never_sends_its_direct_call_holds_up_no_other/0,
+        fun a_deferred_call_that_has_timed_out_lets_its_key_go_idle/0,
+        fun concurrent_calls_run_at_most_once_and_their_replies_are_true/0,
+        fun waiting_calls_share_a_save_and_their_replies_follow_it/0,
+        fun a_call_that_arrives_during_a_batch_waits_for_its_save/0,
+        fun each_other_callback_follows_the_save_of_the_calls_before_it/0,
+        fun a_crash_in_a_batch_keeps_the_calls_before_it/0,
+        fun a_stop_or_a_deletion_in_a_batch_follows_the_calls_before_it/0,
+        fun a_failed_save_fails_the_calls_of_its_batch_and_repeats_none/0,
+        fun a_state_that_is_too_large_fails_no_earlier_call_of_its_batch/0,
+        fun a_call_that_has_timed_out_is_left_out_of_its_batch/0,
+        fun a_stop_of_the_entities_finishes_a_batch_and_passes_on_the_other_calls/0
     ],
     Stop = fun(Context) ->
         test_entity:unhook(),
@@ -643,6 +661,224 @@ a_refused_start_frees_its_name_before_its_process_exits() ->
     RefuseAndStart(),
     RefuseAndStart().
 
+a_call_to_an_idle_key_needs_no_other_process() ->
+    _ = start_with_table(),
+    Partition = find_partition(a),
+    ok = sys:suspend(Partition),
+    Tracer = spawn_link(timer, sleep, [infinity]),
+    1 = erlang:trace(self(), true, [procs, {tracer, Tracer}]),
+    Results = [call(a, Request) || Request <- [add, get, add]],
+    1 = erlang:trace(self(), false, [procs]),
+    Delivered = erlang:trace_delivered(self()),
+    receive {trace_delivered, _, Delivered} -> ok end,
+    ok = sys:resume(Partition),
+    ?assertEqual({[1, 1, 2], {messages, []}}, {Results, process_info(Tracer, messages)}).
+
+a_direct_call_overtakes_no_cast() ->
+    start(#{}),
+    Play = fun(Count) -> ok = cast(a, {follow, 2 * Count}), call(a, add) end,
+    ?assertEqual(lists:seq(2, 2000, 2), lists:map(Play, lists:seq(0, 999))).
+
+a_direct_call_does_not_pass_a_shut_gate() ->
+    start(#{}),
+    _ = find_partition(a),
+    1 = call(a, add),
+    {ok, Gate} = barrel_p2p_child_admission:find({ring, name, 1}, 0),
+    ok = barrel_p2p_child_admission:shut(Gate),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, add, 50)),
+    _ = barrel_p2p_child_admission:open(Gate),
+    ?assertEqual(1, call(a, get)).
+
+an_unread_direct_call_outlasts_a_crash_and_a_kill() ->
+    _ = start_with_table(),
+    Try = fun(End) ->
+        Count = call(a, get),
+        Pid = block_outside_request(a, End),
+        Call = request(a, add),
+        await(fun() -> has_direct_call(Pid) end),
+        Pid ! continue,
+        ?assertEqual(Count + 1, erpc:receive_response(Call))
+    end,
+    lists:foreach(Try, [fun() -> exit(on_purpose) end, fun() -> exit(self(), kill) end]).
+
+a_begun_direct_call_is_not_repeated_after_any_exit() ->
+    _ = start_with_table(),
+    Report = reporter(ran),
+    Untrapped = fun() -> process_flag(trap_exit, false), exit(self(), noproc) end,
+    Ends = [{Reason, fun() -> exit(Reason) end} || Reason <- [shutdown, noproc, normal]],
+    Try = fun({Reason, End}) ->
+        _ = find_partition(a),
+        ?assertFails(Reason, call(a, {run, fun() -> Report(Reason), End() end})),
+        ?assertEqual({0, [Reason]}, {call(a, get), received(ran)})
+    end,
+    lists:foreach(Try, [{killed, fun() -> exit(self(), kill) end}, {noproc, Untrapped} | Ends]).
+
+a_direct_call_that_has_timed_out_is_not_begun_and_leaves_no_message() ->
+    start(#{}),
+    Pid = block_outside_request(a, fun() -> ok end),
+    _ = [?assertFails(timeout, barrel_p2p_entity:call(name, a, add, 20)) || _ <- [direct, queued, queued]],
+    ?assertMatch(#{queued := 2}, stats()),
+    Pid ! continue,
+    ?assertEqual({0, {messages, []}}, {call(a, get), process_info(self(), messages)}).
+
+a_caller_that_never_sends_its_direct_call_holds_up_no_other() ->
+    start(#{}),
+    _ = find_partition(a),
+    {ok, _Way} = barrel_p2p_entity_delivery:find_direct(name, a, {call, self(), 0, add}),
+    ?assertEqual([1, 2], [call(a, add), call(a, add)]).
+
+a_deferred_call_that_has_timed_out_lets_its_key_go_idle() ->
+    start(#{idle => 100}),
+    Pid = call(a, pid),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, fun(_From, State) -> {noreply, State} end, 50)),
+    ok = barrel_p2p_leader_candidacy:await_exit(Pid),
+    await(fun() -> ets:info(barrel_p2p_entity_latch, size) =:= 0 end).
+
+%% Each call adds its own reference. Some crash, stop or kill their key, and some time out or are deferred.
+concurrent_calls_run_at_most_once_and_their_replies_are_true() ->
+    Seed = erlang:phash2(make_ref()),
+    ?debugFmt("seed ~b", [Seed]),
+    hook(init, fun(_, new) -> {ok, []}; (_, _) -> default end),
+    start(#{store => {test_entity, ets:new(store, [public])}, idle => 2}),
+    Runs = ets:new(runs, [public, duplicate_bag]),
+    Play = fun(Player) ->
+        _ = rand:seed(exsss, {Seed, Player, 0}),
+        [call_at_random(Runs) || _ <- lists:seq(1, 150)]
+    end,
+    Players = [erpc:send_request(node(), fun() -> Play(Player) end) || Player <- lists:seq(1, 8)],
+    Results = lists:flatmap(fun erpc:receive_response/1, Players),
+    Saved = call(a, get),
+    ?assertEqual([], [Id || {Id, _} <- Results, length(ets:lookup(Runs, Id)) > 1]),
+    ?assertEqual([], [Id || {Id, ok} <- Results] -- Saved),
+    ?assertEqual([], [Id || {Id, on_purpose} <- Results, lists:member(Id, Saved)]),
+    ?assertEqual([], lists:usort([Result || {_, Result} <- Results]) -- [ok, on_purpose, killed, timeout]).
+
+call_at_random(Runs) ->
+    {Id, Choice} = {make_ref(), rand:uniform(100)},
+    Add = fun(From, Ids) ->
+        true = ets:insert(Runs, {Id}),
+        case Choice of
+            1 -> exit({shutdown, on_purpose});
+            2 -> exit(self(), kill);
+            3 -> {stop, normal, ok, [Id | Ids]};
+            _ when Choice < 15 -> gen_server:reply(From, ok), {noreply, [Id | Ids]};
+            _ when Choice < 25 -> {reply, ok, [Id | Ids], {continue, fun(State) -> {noreply, State} end}};
+            _ -> {reply, ok, [Id | Ids]}
+        end
+    end,
+    try barrel_p2p_entity:call(name, a, Add, lists:nth(rand:uniform(4), [1, ?WAIT_MS, ?WAIT_MS, infinity])) of
+        ok -> {Id, ok}
+    catch
+        exit:{{shutdown, on_purpose}, _} when Choice =:= 1 -> {Id, on_purpose};
+        exit:{Reason, _} -> {Id, Reason}
+    end.
+
+%% A batch also ends with its time, so the next cases allow for further saves.
+waiting_calls_share_a_save_and_their_replies_follow_it() ->
+    Table = start_with_table(),
+    Explicit = fun(From, Count) -> gen_server:reply(From, Count + 1), {noreply, Count + 1} end,
+    {Pid, Calls} = line_up(a, lists:append(lists:duplicate(10, [add, Explicit]))),
+    {Report, Block} = {reporter(saved), blocker()},
+    hook(save, fun(a, Count) -> hook(save, fun(a, Later) -> Report(Later) end), Report(Count), Block() end),
+    Pid ! continue,
+    Pid = next(blocked),
+    _ = stats(),
+    ?assertEqual([no_response], lists:usort([erpc:wait_response(Call, 1) || Call <- Calls])),
+    Pid ! continue,
+    ?assertEqual(lists:seq(1, 20), collect(Calls)),
+    ?assertMatch([{a, _, 20}], ets:tab2list(Table)),
+    ?assertMatch(Saves when length(Saves) < 10, received(saved)).
+
+a_call_that_arrives_during_a_batch_waits_for_its_save() ->
+    Table = start_with_table(),
+    Report = reporter(stored),
+    Read = {run, fun() -> Report(ets:lookup_element(Table, a, 3)) end},
+    Cause = fun(_From, Count) -> _ = enqueue(a, Read), {reply, ok, Count + 1} end,
+    {Pid, Calls} = line_up(a, [Cause, add]),
+    Pid ! continue,
+    ?assertEqual({[ok, 2], 2}, {collect(Calls), next(stored)}).
+
+each_other_callback_follows_the_save_of_the_calls_before_it() ->
+    Table = start_with_table(),
+    Report = reporter(stored),
+    Check = fun(Count) -> Report({Count, ets:lookup_element(Table, a, 3)}), {noreply, Count} end,
+    Continue = fun(_From, Count) -> {reply, Count + 1, Count + 1, {continue, Check}} end,
+    Send = fun(_From, Count) -> self() ! Check, {reply, Count + 1, Count + 1} end,
+    {Pid, Calls} = line_up(a, [add, Continue, add, Send, add, add, {cast, Check}, add]),
+    Pid ! continue,
+    ?assertEqual({[1, 2, 3, 4, 5, 6, 7], [{2, 2}, {4, 4}, {6, 6}]}, {collect(Calls), received(stored)}).
+
+a_crash_in_a_batch_keeps_the_calls_before_it() ->
+    _ = start_with_table(),
+    hook(dump, fun(Count) -> Count + 0 end),
+    Delete = {run, fun() -> barrel_p2p_entity:delete(name, a), exit(on_purpose) end},
+    Explicit = fun(From, Count) -> gen_server:reply(From, Count + 1), {noreply, Count + 1} end,
+    Try = fun(Crash) ->
+        ok = call(a, {set, 0}),
+        {Pid, Calls} = line_up(a, [add, Explicit, Crash, add, add]),
+        Pid ! continue,
+        ?assertMatch([1, 2, {exit, _}, 3, 4], collect(Calls))
+    end,
+    lists:foreach(Try, [crash, {set, not_a_number}, fun(_, _) -> wrong end, Delete]).
+
+a_stop_or_a_deletion_in_a_batch_follows_the_calls_before_it() ->
+    _ = start_with_table(),
+    Stop = fun(_From, Count) -> {stop, normal, stopped, Count + 10} end,
+    Delete = {run, fun() -> barrel_p2p_entity:delete(name, a) end},
+    {Pid, Calls} = line_up(a, [add, add, Stop, add, add, Delete, add, add, delete, add]),
+    Pid ! continue,
+    ?assertEqual([1, 2, stopped, 13, 14, ok, 1, 2, ok, 1], collect(Calls)).
+
+a_failed_save_fails_the_calls_of_its_batch_and_repeats_none() ->
+    Table = start_with_table(),
+    {Report, Ended} = {reporter(ran), reporter(ended)},
+    hook(terminate, fun(_Reason, State) -> Ended(State) end),
+    Add = fun(_From, Count) -> Report(Count), {reply, ok, Count + 1} end,
+    Try = fun(Cause) ->
+        ok = call(a, {set, 0}),
+        {Pid, Calls} = line_up(a, [Add, Add, Add, {cast, add}, get]),
+        hook(save, fun(a, _) -> hook(save, fun(_, _) -> default end), {error, Cause} end),
+        Pid ! continue,
+        {Failed, Later} = lists:splitwith(fun(Result) -> Result =:= {exit, {save_failed, Cause}} end, collect(Calls)),
+        ?assertMatch([_ | _], Failed),
+        ?assertEqual(lists:duplicate(3 - length(Failed), ok) ++ [4 - length(Failed)], Later),
+        ?assertEqual({3, [0], lists:last(Later)}, {length(received(ran)), received(ended), ets:lookup_element(Table, a, 3)})
+    end,
+    lists:foreach(Try, [conflict, unknown, down]),
+    ?assertMatch(#{failures := 3, failed_casts := 0}, stats()).
+
+a_state_that_is_too_large_fails_no_earlier_call_of_its_batch() ->
+    _ = start_with_table(),
+    {Pid, Calls} = line_up(a, lists:duplicate(9, add)),
+    hook(save, fun(a, Count) when Count > 5 -> {error, too_large}; (a, _) -> default end),
+    Pid ! continue,
+    ?assertEqual(lists:seq(1, 5) ++ lists:duplicate(4, {exit, {save_failed, too_large}}), collect(Calls)),
+    ?assertEqual(5, call(a, get)).
+
+a_call_that_has_timed_out_is_left_out_of_its_batch() ->
+    _ = start_with_table(),
+    {Pid, First} = line_up(a, [add]),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, add, 50)),
+    Last = enqueue(a, add),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, add, 50)),
+    Pid ! continue,
+    ?assertEqual({[1, 2], 2}, {collect(First ++ Last), call(a, get)}).
+
+a_stop_of_the_entities_finishes_a_batch_and_passes_on_the_other_calls() ->
+    Table = start_with_table(),
+    Block = blocker(),
+    {Pid, Calls} = line_up(a, [add, fun(_From, Count) -> Block(), {reply, Count + 1, Count + 1} end, add, add]),
+    Pid ! continue,
+    Pid = next(blocked),
+    Stop = erpc:send_request(node(), fun stop/0),
+    {parent, Partition} = process_info(Pid, parent),
+    await(fun() -> test_state:get(barrel_p2p_entity_partition, mode, sys:get_state(Partition)) =/= serving end),
+    Pid ! continue,
+    _ = erpc:receive_response(Stop),
+    start(#{store => {test_entity, Table}}),
+    {Begun, Others} = lists:split(2, collect(Calls)),
+    ?assertEqual({[1, 2], [3, 4]}, {Begun, lists:sort(Others)}).
+
 %%%===================================================================
 %%% Helpers
 %%%===================================================================
@@ -676,6 +912,52 @@ findings() ->
 block(Key) ->
     _ = request(Key, {run, blocker()}),
     next(blocked).
+
+%% Returns when the next call to the key is a direct one.
+find_partition(Key) ->
+    {parent, Partition} = process_info(call(Key, pid), parent),
+    _ = sys:get_state(Partition),
+    Partition.
+
+block_outside_request(Key, Then) ->
+    Block = blocker(),
+    _ = find_partition(Key),
+    call(Key, pid) ! fun(State) -> Block(), Then(), {noreply, State} end,
+    next(blocked).
+
+has_direct_call(Pid) ->
+    {messages, Messages} = process_info(Pid, messages),
+    lists:keymember(direct, 2, Messages).
+
+%% Queues requests in this order, behind a callback that waits for `continue'. Returns those with a result.
+line_up(Key, Requests) ->
+    _ = find_partition(Key),
+    Pid = block(Key),
+    {Pid, lists:flatmap(fun(Request) -> enqueue(Key, Request) end, Requests)}.
+
+enqueue(Key, {cast, Request}) ->
+    ok = cast(Key, Request),
+    [];
+enqueue(Key, delete) ->
+    await_queued(fun() -> barrel_p2p_entity:delete(name, Key) end);
+enqueue(Key, Request) ->
+    await_queued(fun() -> call(Key, Request) end).
+
+await_queued(Send) ->
+    #{queued := Before} = stats(),
+    Call = erpc:send_request(node(), Send),
+    await(fun() -> map_get(queued, stats()) > Before end),
+    [Call].
+
+collect(Calls) ->
+    lists:map(fun collect_one/1, Calls).
+
+collect_one(Call) ->
+    try
+        erpc:receive_response(Call, ?WAIT_MS)
+    catch
+        exit:{exception, {Reason, {barrel_p2p_entity, _, _}}} -> {exit, Reason}
+    end.
 
 blocker() ->
     Report = reporter(blocked),
