@@ -49,6 +49,9 @@
 %%% entities with `cast' here, because a call to a key that moves at the same time blocks.</li>
 %%% </ul>
 %%%
+%%% Calls that wait at one key run one after the other, and share one save. Their replies and `handle_continue'
+%%% follow that save. If it fails, they all do. A crash fails none of the calls before it.
+%%%
 %%% A callback that changes nothing writes nothing, except that the first request of a key saves what
 %%% `init' has created. If your users can ask for keys that do not exist, let such an entity delete itself.
 %%%

@@ -174,7 +174,7 @@ has_saved_nothing({Module, _Arg}, Exit) ->
     IsConflict = lists:member(unwrap_exit(Exit), [{save_failed, conflict}, {delete_failed, conflict}]),
     IsConflict andalso erlang:function_exported(Module, is_conflict_certain, 0) andalso Module:is_conflict_certain().
 
-%% @private Returns the backend for the next request, when that may begin. A store of this library exports
+%% @private Returns the backend for the next request or batch, when that may begin. A store of this library exports
 %% `admit_request/1' if it could then refuse the save. `superseded': the request must go to another node.
 -spec admit(memory | {module(), term()}) -> {ok, memory | {module(), term()}} | superseded.
 admit(memory) ->
