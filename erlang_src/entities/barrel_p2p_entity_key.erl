@@ -5,17 +5,17 @@
 %%% {@link barrel_p2p_entity_partition}.
 %%%
 %%% <pre>
-%%%                                        open ---> recalling
-%%%                                        ^  |          |
-%%%                                        |  v          v
-%%%   in_store --- down ---> starting ---> ready &lt;-------+---- busy &lt;--&gt; batch ---> saving ---> ready
-%%%                 ^                       |  |  |              ^
-%%%                 |                       |  |  +--------------+
+%%%   in_store --- down ---> starting ---> ready ---> busy ---> ready
+%%%                 ^                       |  |
 %%%                 |                       |  +---> pausing ---> paused ---> ready
 %%%              backoff                    v                       |
 %%%                 ^                    stopping &lt;-----------------+
 %%%                 |                       |
 %%%                 +-- after a failure --- ended ---> down
+%%%
+%%%   ready ---> open ---> recalling ---> ready        busy &lt;---> batch ---> saving ---> ready
+%%%               |                         ^
+%%%               +-------------------------+
 %%% </pre>
 %%%
 %%% In the phase `in_store', a process loads or deletes the key without running `init'.

@@ -354,11 +354,18 @@ the_save_of_a_cast_is_repeated_and_its_callback_is_not() ->
 
 a_hanging_callback_is_reported_and_can_be_deleted() ->
     start(#{}),
+    %% the first call of a new key is queued, and a later one is direct
+    report_and_delete(block(a)),
     1 = call(a, add),
-    Pid = block(a),
-    %% any request makes the partition copy the time of the direct call
-    Pid = barrel_p2p_entity:whereis(name, a),
+    _ = find_partition(a),
+    report_and_delete(block(a)),
+    ?assertEqual({0, [], []}, {call(a, get), findings(), barrel_p2p_child_losses:list()}).
+
+report_and_delete(Pid) ->
     {parent, Partition} = process_info(Pid, parent),
+    {Pid, Latch} = barrel_p2p_rows:get(barrel_p2p_entity_latch, {name, a}),
+    TakenAt = 2,
+    ok = atomics:sub(Latch, TakenAt, 60000),
     %% the monotonic times of the key are its only negative fields
     Age = fun(_Key, Life) -> list_to_tuple([if Field < 0 -> Field - 60000; true -> Field end || Field <- tuple_to_list(Life)]) end,
     sys:replace_state(Partition, fun(State) ->
@@ -366,8 +373,7 @@ a_hanging_callback_is_reported_and_can_be_deleted() ->
         test_state:set(barrel_p2p_entity_partition, keys, maps:map(Age, Keys), State)
     end, ?WAIT_MS),
     ?assertEqual([entities_stuck], findings()),
-    ok = barrel_p2p_entity:delete(name, a),
-    ?assertEqual({0, [], []}, {call(a, get), findings(), barrel_p2p_child_losses:list()}).
+    ok = barrel_p2p_entity:delete(name, a).
 
 casts_that_end_with_their_node_are_a_loss_also_with_a_store() ->
     Stop = fun(Casts) ->
