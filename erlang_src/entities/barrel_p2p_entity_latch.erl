@@ -28,6 +28,8 @@
 -export([take/2, has_begun/2]).
 %% By the process of the key
 -export([admits_call/1, mark_begun/2, release/1, close/1]).
+%% By a process that makes the partition start a key again
+-export([withdraw/2]).
 %% Internal
 -export([create_table/0]).
 
@@ -69,6 +71,12 @@ remove(Name, Key, Pid) ->
         {Pid, _Latch} = Row -> barrel_p2p_rows:remove(?TABLE, {Name, Key}, Row);
         _ -> ok
     end.
+
+%% @doc Sends all later calls to the partition, until the key has its next process. So none overtakes a
+%% message that the caller then sends there.
+-spec withdraw(name(), key()) -> ok.
+withdraw(Name, Key) ->
+    barrel_p2p_rows:remove(?TABLE, {Name, Key}).
 
 %% @doc Frees a closed latch.
 -spec open(latch()) -> ok.

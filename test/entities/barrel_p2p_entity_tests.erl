@@ -68,6 +68,7 @@ entities_test_() ->
         fun a_refused_start_frees_its_name_before_its_process_exits/0,
         fun a_call_to_an_idle_key_needs_no_other_process/0,
         fun a_direct_call_overtakes_no_cast/0,
+        fun a_direct_call_overtakes_no_write_of_another_node/0,
         fun a_direct_call_does_not_pass_a_shut_gate/0,
         fun an_unread_direct_call_outlasts_a_crash_and_a_kill/0,
         fun a_begun_direct_call_is_not_repeated_after_any_exit/0,
@@ -684,6 +685,16 @@ a_direct_call_overtakes_no_cast() ->
     start(#{}),
     Play = fun(Count) -> ok = cast(a, {follow, 2 * Count}), call(a, add) end,
     ?assertEqual(lists:seq(2, 2000, 2), lists:map(Play, lists:seq(0, 999))).
+
+a_direct_call_overtakes_no_write_of_another_node() ->
+    start(#{store => {map, states}}),
+    Partition = find_partition(a),
+    ok = sys:suspend(Partition),
+    ok = barrel_p2p_map:put(states, {a, 1 bsl 57}, 7),
+    _ = barrel_p2p_entity_map_index:list_keys(barrel_p2p_entity_spec:find(name)),
+    ?assertFails(timeout, barrel_p2p_entity:call(name, a, get, 50)),
+    ok = sys:resume(Partition),
+    ?assertEqual(7, call(a, get)).
 
 a_direct_call_does_not_pass_a_shut_gate() ->
     start(#{}),

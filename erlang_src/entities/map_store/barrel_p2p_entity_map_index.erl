@@ -289,6 +289,7 @@ handle_write(_Other, _State) ->
 announce(Key, #{name := Name, partitions := Size}) ->
     case barrel_p2p_child_admission:find({ring, Name, Size}, erlang:phash2(Key, Size)) of
         {ok, Gate} ->
+            ok = barrel_p2p_entity_latch:withdraw(Name, Key),
             barrel_p2p_child_admission:child(Gate) ! {?MODULE, {written, Key}},
             ok;
         error ->
