@@ -49,6 +49,9 @@
 %%% entities with `cast' here, because a call to a key that moves at the same time blocks.</li>
 %%% </ul>
 %%%
+%%% Calls that wait at one key run one after the other, and share one save. Their replies and `handle_continue'
+%%% follow that save. If it fails, they all do. A crash fails none of the calls before it.
+%%%
 %%% A callback that changes nothing writes nothing, except that the first request of a key saves what
 %%% `init' has created. If your users can ask for keys that do not exist, let such an entity delete itself.
 %%%
@@ -97,6 +100,8 @@
 %% - parcel: the state that a partition of entities hands over.
 %% - on trial: said of a partition of entities that has moved, until the new node has started one
 %%   key from a state of the old node. If all keys fail, the partition returns.
+%% - direct call: a call that goes to the process of an idle key, without its partition.
+%% - batch: the calls to one key that share a save. A call is held from its callback until that save.
 %% - depth: the number of entities that wait for a request, each in a call to the next.
 
 %% API
@@ -322,13 +327,7 @@ list_specs_named(Name) ->
     [Spec || #{name := Own} = Spec <- barrel_p2p_entity_stats:specs(), Own =:= Name].
 
 request(Name, Key, Request, Timeout) ->
-    case barrel_p2p_canonical:is_too_deep(Key) of
-        true ->
-            {error, too_deep};
-        false ->
-            Normal = barrel_p2p_canonical:normalize(Key),
-            barrel_p2p_entity_partition:request(Name, Normal, Request, barrel_p2p_time:deadline(Timeout))
-    end.
+    barrel_p2p_entity_request:send(Name, Key, Request, barrel_p2p_time:deadline(Timeout)).
 
 unwrap({ok, Reply}, _Function, _Arguments) -> Reply;
 unwrap({error, Reason}, Function, Arguments) -> exit({Reason, {?MODULE, Function, Arguments}}).
