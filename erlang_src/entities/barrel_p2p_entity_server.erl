@@ -74,6 +74,7 @@
     backend :: memory | {module(), term()},
     reads :: confirmed | local,
     partition :: pid(),
+    pid :: pid() | undefined,
     %% for direct calls: the slot and the flags of the partition, and the last gate that was found there
     latch :: barrel_p2p_entity_latch:latch() | undefined,
     target :: barrel_p2p_child_call:target(),
@@ -99,6 +100,8 @@
     %% the states and dumps after the held calls, the last first, and when the first of those began
     held = [] :: [{term(), Dump :: term()}],
     batch_began = 0 :: integer(),
+    %% from the second call of a batch on
+    early_save :: pid() | undefined,
     %% when the last request arrived, and when the last successful request to the store began
     requested_at = 0 :: stamp(),
     confirmed_at = 0 :: stamp()
@@ -111,7 +114,7 @@
 -define(SHRINK_MS, 100).
 -define(SMALL_HEAP_WORDS, 4096).
 -define(START_WAITS_MS, 500).
-%% A batch takes no further call after this time, which limits the delay of its first reply.
+%% The finished calls of a batch are saved after this time, also while a further one runs.
 -define(BATCH_MS, 50).
 %% The key serves no request while it empties its mailbox.
 -define(MESSAGES_MS, 2000).
@@ -236,7 +239,8 @@ delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
 %% The start also includes `handle_continue' and the messages that `init' has sent to itself. Until
 %% then the state may be a placeholder, and is not saved.
 -spec init({#entity{}, saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
-init({#entity{name = Name, key = Key, module = Module} = Entity, Saved}) ->
+init({#entity{name = Name, key = Key, module = Module} = New, Saved}) ->
+    Entity = New#entity{pid = self()},
     _ = put('$initial_call', {Module, init, 2}),
     %% the crash report of a linked process shows the label
     _ = put('$process_label', {barrel_p2p_entity, barrel_p2p_redact:term(Name), barrel_p2p_redact:term(Key)}),
@@ -493,7 +497,8 @@ take_replies() ->
     end.
 
 notify(Event) ->
-    (get(?MODULE))#entity.partition ! {?MODULE, self(), Event},
+    #entity{partition = Partition, pid = Pid} = get(?MODULE),
+    Partition ! {?MODULE, Pid, Event},
     ok.
 
 update(Entity) ->
@@ -574,6 +579,10 @@ run_queued_call(Save, Request, From, State) ->
         #entity{held = []} = Entity ->
             ok = update(Entity#entity{batch_began = barrel_p2p_time:now_ms()}),
             run_in_batch(Request, From, State);
+        #entity{early_save = undefined, batch_began = Began} = Entity ->
+            Ms = barrel_p2p_time:time_left(Began + ?BATCH_MS),
+            ok = update(Entity#entity{early_save = barrel_p2p_entity_early_save:start(Ms, fun save_early/0)}),
+            run_in_batch(Request, From, State);
         #entity{} ->
             run_in_batch(Request, From, State)
     end.
@@ -617,7 +626,29 @@ is_continue(_Action) -> false.
 
 %% Precedes each callback that is not a call of the batch.
 save_batch() ->
+    ok = finish_early_save(get(?MODULE)),
     save_held(lists:reverse((get(?MODULE))#entity.held)).
+
+%% Runs in the process of the early save, on a copy of the entity.
+save_early() ->
+    #entity{held = Held} = get(?MODULE),
+    ok = save_held(lists:reverse(Held)),
+    #entity{version = Version, confirmed_at = ConfirmedAt} = get(?MODULE),
+    {length(Held), Version, ConfirmedAt}.
+
+finish_early_save(#entity{early_save = undefined}) ->
+    ok;
+finish_early_save(#entity{early_save = Pid, held = Held} = Entity) ->
+    Finished = Entity#entity{early_save = undefined},
+    ok = update(Finished),
+    case barrel_p2p_entity_early_save:finish(Pid) of
+        not_begun ->
+            ok;
+        {ok, {Count, Version, ConfirmedAt}} ->
+            {Later, [{State, Dump} | _]} = lists:split(length(Held) - Count, Held),
+            Saved = Finished#entity{held = Later, state = {ok, State}, dump = {saved, Dump}},
+            update(Saved#entity{version = Version, confirmed_at = ConfirmedAt})
+    end.
 
 %% A state that is too large fails no earlier call.
 save_held([]) ->

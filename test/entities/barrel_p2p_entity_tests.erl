@@ -78,6 +78,8 @@ entities_test_() ->
         fun concurrent_calls_run_at_most_once_and_their_replies_are_true/0,
         fun waiting_calls_share_a_save_and_their_replies_follow_it/0,
         fun a_call_that_arrives_during_a_batch_waits_for_its_save/0,
+        fun no_reply_waits_for_a_slow_call_behind_it/0,
+        fun a_failed_save_during_a_slow_call_fails_its_batch/0,
         fun each_other_callback_follows_the_save_of_the_calls_before_it/0,
         fun a_crash_in_a_batch_keeps_the_calls_before_it/0,
         fun a_stop_or_a_deletion_in_a_batch_follows_the_calls_before_it/0,
@@ -814,6 +816,39 @@ a_call_that_arrives_during_a_batch_waits_for_its_save() ->
     {Pid, Calls} = line_up(a, [Cause, add]),
     Pid ! continue,
     ?assertEqual({[ok, 2], 2}, {collect(Calls), next(stored)}).
+
+no_reply_waits_for_a_slow_call_behind_it() ->
+    Stores = [{test_entity, ets:new(store, [public])}, {map, states}],
+    Ends = [
+        {fun(Count) -> {reply, Count + 1, Count + 1} end, [3, 4]},
+        {fun(Count) -> {reply, Count, Count} end, [2, 3]},
+        {fun(Count) -> {stop, normal, stopped, Count + 10} end, [stopped, 13]},
+        {fun(_) -> exit(on_purpose) end, [{exit, on_purpose}, 3]},
+        {fun(_) -> exit(self(), kill) end, [{exit, killed}, 3]}
+    ],
+    Block = blocker(),
+    Try = fun({End, Expected}) ->
+        ok = call(a, {set, 0}),
+        {Pid, [First, Second | Later]} = line_up(a, [add, add, fun(_From, Count) -> Block(), End(Count) end, add]),
+        Pid ! continue,
+        Pid = next(blocked),
+        ?assertEqual([1, 2], collect([First, Second])),
+        Pid ! continue,
+        ?assertEqual(Expected, collect(Later))
+    end,
+    lists:foreach(fun(Store) -> start(#{store => Store}), lists:foreach(Try, Ends), stop() end, Stores).
+
+a_failed_save_during_a_slow_call_fails_its_batch() ->
+    _ = start_with_table(),
+    {Block, Report} = {blocker(), reporter(failed)},
+    ok = call(a, {set, 0}),
+    {Pid, Calls} = line_up(a, [add, fun(_From, Count) -> Block(), {reply, ok, Count + 1} end]),
+    hook(save, fun(a, Count) -> hook(save, fun(_, _) -> default end), Report(Count), {error, conflict} end),
+    Pid ! continue,
+    ?assertEqual({Pid, 1}, {next(blocked), next(failed)}),
+    Pid ! continue,
+    ?assertEqual(lists:duplicate(2, {exit, {save_failed, conflict}}), collect(Calls)),
+    ?assertEqual(0, call(a, get)).
 
 each_other_callback_follows_the_save_of_the_calls_before_it() ->
     Table = start_with_table(),
