@@ -10,7 +10,10 @@
 %% API
 -export([request/2, request/3, deadline/0]).
 
--type command() :: barrel_p2p_raft_machine:command() | {read, [barrel_p2p_raft_query:read(), ...]}.
+-type command() ::
+    barrel_p2p_raft_machine:command()
+    | {read, [barrel_p2p_raft_query:read(), ...]}
+    | {write, [barrel_p2p_raft_machine:command(), ...]}.
 
 -record(request, {
     name :: barrel_p2p_raft:name(),
@@ -27,8 +30,9 @@
 %% A command without a reply has the leader confirmed this often.
 -define(CONFIRM_MS, 300).
 
-%% @doc Returns the reply of the machine. After an error the command may have taken effect.
--spec request(barrel_p2p_raft:name(), barrel_p2p_raft_machine:command()) ->
+%% @doc Returns the reply of the machine, or a list of them for a batch. After an error each command may
+%% have taken effect.
+-spec request(barrel_p2p_raft:name(), command()) ->
     {ok, Reply :: term()} | {error, barrel_p2p_raft:reason()}.
 request(Name, Command) ->
     request(Name, Command, deadline()).
@@ -38,7 +42,7 @@ request(Name, Command) ->
 deadline() ->
     barrel_p2p_time:deadline(?REQUEST_MS).
 
-%% @doc Like {@link request/2}, also for a batch of reads.
+%% @doc Like {@link request/2}, for a request that has begun earlier.
 -spec request(barrel_p2p_raft:name(), command(), barrel_p2p_time:deadline()) ->
     {ok, Reply :: term()} | {error, barrel_p2p_raft:reason()}.
 request(Name, Command, Deadline) ->
@@ -58,7 +62,7 @@ find_leader(Request) ->
 send(Route, #request{deadline = Deadline} = Request) ->
     Alias = alias(),
     Timeout = barrel_p2p_time:time_left(Deadline),
-    Sender = spawn(fun() -> Alias ! {Alias, call_leader(Route, Request, Timeout)} end),
+    Sender = barrel_p2p_spawn:unlinked(fun() -> Alias ! {Alias, call_leader(Route, Request, Timeout)} end),
     Outcome = await_reply(Alias, Route, ?CONFIRM_MS, Request#request{reason = timeout}),
     true = exit(Sender, kill),
     true = unalias(Alias),
@@ -66,6 +70,8 @@ send(Route, #request{deadline = Deadline} = Request) ->
 
 call_leader(Route, #request{name = Name, command = {read, Reads}}, Timeout) ->
     barrel_p2p_raft_query:send(Name, Route, Reads, Timeout);
+call_leader(Route, #request{command = {write, Commands}}, Timeout) ->
+    barrel_p2p_raft_pipeline:send(Route, Commands, Timeout);
 call_leader({Leader, Term}, #request{command = Command}, Timeout) ->
     barrel_p2p_raft_ra:command(Leader, Term, Command, Timeout).
 
@@ -85,7 +91,7 @@ await_reply(Alias, Route, ConfirmMs, Request) ->
             {done, Error}
     after ConfirmMs ->
         %% the reply may arrive during the survey, which ends by the deadline
-        _ = spawn(fun() -> Alias ! {Alias, {located, locate(Request)}} end),
+        _ = barrel_p2p_spawn:unlinked(fun() -> Alias ! {Alias, {located, locate(Request)}} end),
         await_reply(Alias, Route, infinity, Request)
     end.
 

@@ -42,8 +42,8 @@
     log => barrel_p2p_raft_ra:log()
 }.
 -type item() ::
-    known | rivals | route | locator | reader | may_stop | spare | last_status | has_only_learners
-    | operator | sync_ms.
+    known | rivals | route | locator | reader | writer | may_stop | spare | last_status
+    | has_only_learners | operator | sync_ms.
 
 %% @doc Returns the groups whose child runs.
 -spec names() -> [name()].

@@ -16,7 +16,7 @@
 -module(barrel_p2p_raft_machine).
 
 %% API
--export([tables/1, claims/1, load/3, count_keys/1]).
+-export([tables/1, claims/1, load/3, count_keys/1, measure/1]).
 %% ra_machine
 -export([init/1, apply/3, version/0, which_module/1, overview/1, init_aux/1, handle_aux/5]).
 
@@ -182,11 +182,10 @@ execute(_OfLaterVersion, _Index, State) ->
     {{error, unknown_command}, State}.
 
 %% After a restart `ra' replies to the callers of the former VM, and ERTS would log each reply whole.
-route_reply(#{from := {Caller, _Tag}}, {State, Reply, Effects}) when node(Caller) =:= node() ->
-    case is_process_alive(Caller) of
-        true -> {State, Reply, Effects};
-        false -> {State, '$ra_no_reply', Effects}
-    end;
+route_reply(#{from := {Caller, _Tag}}, Result) when node(Caller) =:= node() ->
+    reply_if_alive(Caller, Result);
+route_reply(#{reply_mode := {notify, _Number, Caller}}, Result) when node(Caller) =:= node() ->
+    reply_if_alive(Caller, Result);
 %% The full channel of one slow client would block the leader. So another process sends its reply, in
 %% the form that `ra' has kept for its own rolling upgrades.
 route_reply(#{from := From}, {State, Reply, Effects}) ->
@@ -194,6 +193,12 @@ route_reply(#{from := From}, {State, Reply, Effects}) ->
     {State, '$ra_no_reply', [Send | Effects]};
 route_reply(#{}, Result) ->
     Result.
+
+reply_if_alive(Caller, {State, Reply, Effects}) ->
+    case is_process_alive(Caller) of
+        true -> {State, Reply, Effects};
+        false -> {State, '$ra_no_reply', Effects}
+    end.
 
 finish_entry(Index, Size, Reply, #{logged := Before, bytes := Bytes} = State) ->
     Logged = Before + ?ENTRY_BYTES + Size,
@@ -205,6 +210,8 @@ finish_entry(Index, Size, Reply, #{logged := Before, bytes := Bytes} = State) ->
             {State#{logged := Logged}, Reply, []}
     end.
 
+%% @doc Returns the bytes of the keys and states of a command.
+-spec measure(command()) -> non_neg_integer().
 measure({load, _Table, Key}) -> byte_size(Key);
 measure({save, _Table, Key, _Expected, _Version, Saved}) -> byte_size(Key) + byte_size(Saved);
 measure({delete, _Table, Key, _Expected, _Version}) -> byte_size(Key);

@@ -5,7 +5,7 @@
 -module(barrel_p2p_raft_ra).
 
 %% API
--export([command/4, add_learner/2, remove/2, transfer/2, start_election/1]).
+-export([command/4, pipeline/4, add_learner/2, remove/2, transfer/2, start_election/1]).
 -export([replace_election_timeout/3]).
 -export([read_log/1, await_log/1, read_content/2, is_confirmed_leader/1, query/3, call/3]).
 
@@ -44,6 +44,18 @@ command(Leader, Term, Command, Timeout) ->
         {timeout, _Server} -> {error, timeout};
         {error, _} = Error -> Error
     end.
+
+%% @doc Like {@link command/4} for several commands, which share the messages to the followers and the
+%% syncs. Leaves a monitor and messages behind, so the caller must be a temporary process.
+-spec pipeline(id(), Term :: pos_integer(), [barrel_p2p_raft_machine:command()], timeout()) ->
+    {ok, Replies :: [term()]} | {error, term()}.
+pipeline(Leader, Term, Commands, Timeout) ->
+    Deadline = barrel_p2p_time:deadline(Timeout),
+    Monitor = monitor(process, Leader),
+    %% `ra' appends the commands with a low priority together, after the other messages in its mailbox.
+    Send = fun({Number, Command}) -> ok = call(ra, pipeline_command, [Leader, {Term, Command}, Number, low]) end,
+    lists:foreach(Send, lists:enumerate(Commands)),
+    collect_replies(length(Commands), [], Monitor, Deadline).
 
 %% @doc Proposes a member that votes once it has caught up. Like that of the next three functions,
 %% the outcome shows only in later logs.
@@ -143,6 +155,24 @@ process_command({_, Node} = Leader, Command, Timeout) ->
         {ok, Result} -> Result;
         timeout -> {timeout, Leader};
         unreachable -> {error, nodedown}
+    end.
+
+collect_replies(0, Numbered, _Monitor, _Deadline) ->
+    Replies = [Reply || {_Number, Reply} <- lists:keysort(1, Numbered)],
+    case lists:member(other_term, Replies) of
+        true -> {error, other_term};
+        false -> {ok, Replies}
+    end;
+collect_replies(Missing, Numbered, Monitor, Deadline) ->
+    receive
+        {ra_event, _Server, {applied, More}} ->
+            collect_replies(Missing - length(More), More ++ Numbered, Monitor, Deadline);
+        {ra_event, _Server, {rejected, _NotLeader}} ->
+            {error, not_leader};
+        {'DOWN', Monitor, process, _, _} ->
+            {error, noproc}
+    after barrel_p2p_time:time_left(Deadline) ->
+        {error, timeout}
     end.
 
 propose(Function, Arguments) ->

@@ -74,10 +74,7 @@ request(Group, Request) ->
 send(Group, {Part, _, _} = Read) when Part =:= load; Part =:= version ->
     barrel_p2p_raft_reader:read(Group, Read);
 send(Group, Command) ->
-    case barrel_p2p_raft_client:request(Group, Command) of
-        {ok, Reply} -> Reply;
-        {error, _} = Error -> Error
-    end.
+    barrel_p2p_raft_writer:write(Group, Command).
 
 choose_version({Failed, Version}, Write) ->
     case digest(Write) of

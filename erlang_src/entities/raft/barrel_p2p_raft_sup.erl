@@ -8,6 +8,7 @@
 %%%   barrel_p2p_raft_steward     starts barrel_p2p_raft_server, below the application ra
 %%%   barrel_p2p_raft_locator
 %%%   barrel_p2p_raft_reader
+%%%   barrel_p2p_raft_writer
 %%% </pre>
 -module(barrel_p2p_raft_sup).
 -behaviour(supervisor).
@@ -49,6 +50,7 @@ init(#{name := Name} = Options) ->
     Children = [
         #{id => steward, start => Steward, shutdown => ?SHUTDOWN_MS},
         #{id => locator, start => Locator},
-        #{id => reader, start => {barrel_p2p_raft_reader, start_link, [Name]}}
+        #{id => reader, start => {barrel_p2p_raft_reader, start_link, [Name]}},
+        #{id => writer, start => {barrel_p2p_raft_writer, start_link, [Name]}}
     ],
     {ok, {#{intensity => 5, period => 10}, Children}}.
