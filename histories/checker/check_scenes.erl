@@ -51,6 +51,7 @@ scenes() ->
         {both_releases, fun list_mixed_lives/1},
         {deleted_entity, fun list_orders/1},
         {statement_sent_twice_to_the_database, fun(History) -> list_fates(closed_after_commit, History) end},
+        {lost_reply_of_the_database_to_several_keys, fun(History) -> list_fates(shared_commit, History) end},
         {lost_reply_of_the_database, fun(History) -> list_fates(reply_lost, History) end},
         {database_for_one_side, fun list_sides_with_the_database/1},
         {equal_counters, fun list_equal_counters/1},

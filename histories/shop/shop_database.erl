@@ -114,6 +114,7 @@ serve({Host, Repeats, Query}, Socket) ->
             ok;
         closed_after_commit ->
             _Result = execute(Host, Query),
+            ok = maybe_record_shared(Host, Query),
             shop_journal:record({database, closed_after_commit, Host});
         closed_on_the_way ->
             ok = gen_tcp:close(Socket),
@@ -126,6 +127,11 @@ serve({Host, Repeats, Query}, Socket) ->
             {error, closed} = gen_tcp:recv(Socket, 0),
             ok
     end.
+
+maybe_record_shared(Host, {{shared, _Kind}, _Parameters}) ->
+    shop_journal:record({database, shared_commit, Host});
+maybe_record_shared(_Host, _Query) ->
+    ok.
 
 choose_fate(outage, _Repeats, Percent) when Percent =< 50 ->
     refused;

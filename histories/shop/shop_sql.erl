@@ -14,7 +14,7 @@
 
 -opaque table() :: #{id() => {State :: binary(), Version :: binary()}}.
 -type id() :: {Name :: binary(), Key :: binary()} | {receipt, Version :: binary()}.
--type statement() :: atom().
+-type statement() :: atom() | {shared, insert | update | delete}.
 -type result() :: {ok, Rows :: [[term()]]} | {error, unique_violation}.
 
 -spec new_table() -> table().
@@ -34,9 +34,17 @@ statements() ->
     Receipt =
         "RETURNING version) INSERT INTO barrel_p2p_entities (name, key, version, state) "
         "SELECT 'receipt', $3::uuid::text, $3::uuid, int8send(" ++ Now ++ ") FROM changed RETURNING version",
+    Receipts =
+        " ) INSERT INTO barrel_p2p_entities (name, key, version, state) "
+        "SELECT 'receipt', version::text, version, int8send(" ++ Now ++ ") FROM changed RETURNING version",
+    Match =
+        "JOIN barrel_p2p_entities AS e USING (name, key) WHERE e.version = w.expected "
+        "FOR UPDATE OF e SKIP LOCKED) AS w "
+        "WHERE e.name = w.name AND e.key = w.key AND e.version = w.expected RETURNING w.version",
     [
         {select, "SELECT state, version FROM barrel_p2p_entities WHERE name = $1 AND key = $2"},
-        {select_versions, "SELECT key, version FROM barrel_p2p_entities WHERE name = $1 AND key = ANY($2)"},
+        {select_versions,
+            "SELECT key, version FROM barrel_p2p_entities WHERE name = (SELECT $1::text) AND key = ANY($2)"},
         {find_write,
             "SELECT version FROM barrel_p2p_entities WHERE version = $3::uuid "
             "AND (name = $1 AND key = $2 OR name = 'receipt' AND key = $3::uuid::text)"},
@@ -49,7 +57,21 @@ statements() ->
         {delete,
             "WITH changed AS (DELETE FROM barrel_p2p_entities "
             "WHERE name = $1 AND key = $2 AND version = $4 " ++ Receipt},
-        {delete_receipt, "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND key = $1::uuid::text"},
+        {{shared, insert},
+            "WITH changed AS (INSERT INTO barrel_p2p_entities (name, key, version, state) "
+            "SELECT * FROM unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[]) "
+            "AS w (name, key, version, state) WHERE set_config('lock_timeout', '100ms', true) IS NOT NULL "
+            "ORDER BY key COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING version" ++ Receipts},
+        {{shared, update},
+            "UPDATE barrel_p2p_entities AS e SET version = w.version, state = w.state FROM (SELECT w.* FROM "
+            "unnest($1::text[], $2::text[], $3::uuid[], $4::uuid[], $5::bytea[]) "
+            "AS w (name, key, version, expected, state) " ++ Match},
+        {{shared, delete},
+            "WITH changed AS (DELETE FROM barrel_p2p_entities AS e USING (SELECT w.* FROM "
+            "unnest($1::text[], $2::text[], $3::uuid[], $4::uuid[]) AS w (name, key, version, expected) " ++
+                Match ++ Receipts},
+        {delete_receipts,
+            "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND key = ANY($1::uuid[]::text[])"},
         {expire_receipts,
             "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' "
             "AND state < int8send(" ++ Now ++ " - 86400)"},
@@ -82,8 +104,10 @@ execute(update, [Name, Key, Version, Expected, State], Table) ->
     replace({Name, Key}, Expected, {State, Version}, Table);
 execute(delete, [Name, Key, Version, Expected], Table) ->
     add_receipt(Version, remove({Name, Key}, Expected, Table), Table);
-execute(delete_receipt, [Version], Table) ->
-    {{ok, []}, maps:remove({receipt, Version}, Table)};
+execute({shared, Kind}, Columns, Table) ->
+    execute_each(Kind, Columns, [], Table, Table);
+execute(delete_receipts, [Versions], Table) ->
+    {{ok, []}, maps:without([{receipt, Version} || Version <- Versions], Table)};
 execute(expire_receipts, [], Table) ->
     Oldest = <<(os:system_time(second) - 86400):64>>,
     Stays = fun({Name, _Key}, {State, _Version}) -> Name =/= receipt orelse State >= Oldest end,
@@ -94,6 +118,15 @@ execute(released_update, [Name, Key, State, Expected], Table) ->
     replace({Name, Key}, Expected, {State, rand:bytes(16)}, Table);
 execute(released_delete, [Name, Key, Expected], Table) ->
     remove({Name, Key}, Expected, Table).
+
+%% Each parameter has one element for each write. No row is locked, because statements do not overlap here.
+execute_each(_Kind, [[] | _], Rows, Table, _Before) ->
+    {{ok, Rows}, Table};
+execute_each(Kind, Columns, Rows, Table, Before) ->
+    case execute(Kind, lists:map(fun erlang:hd/1, Columns), Table) of
+        {{ok, More}, Next} -> execute_each(Kind, lists:map(fun erlang:tl/1, Columns), More ++ Rows, Next, Before);
+        {{error, _} = Error, _Unchanged} -> {Error, Before}
+    end.
 
 replace(Id, Expected, {_State, Version} = Row, Table) ->
     case find_version(Id, Table) of

@@ -209,19 +209,183 @@ defmodule BarrelP2P.EctoStoreTest do
     keys = [:a, "quote \" and \\", {1, [2, 3]}]
     saved = for key <- keys, do: {key, EctoStore.save(store, key, :state, :undefined)}
     expected = [{:absent, {:ok, :undefined}} | saved ++ saved]
-    hold_statements()
-    early = for _ <- 1..2, do: read_async(store, :a)
-    held = for _ <- early, do: next_statement()
-    reads = for {key, _version} <- expected, do: read_async(store, key)
+    reads = for {key, _version} <- expected, do: fn -> EctoStore.read_version(store, key) end
+    report_statements()
+    assert Task.await_many(share(store, reads)) == for({_key, version} <- expected, do: version)
+    assert count_statements() == 1
     assert {:error, {:unsupported_key, _}} = EctoStore.read_version(store, 1.5)
-    for read <- reads, do: await_waiting(read)
+  end
 
-    send(hd(held), :continue)
-    send(next_statement(), :continue)
-    assert Task.await_many(reads) == for({_key, version} <- expected, do: version)
-    send(List.last(held), :continue)
-    Task.await_many(early)
-    refute_received {:statement, _}
+  for {change, statements} <- [insert: [2, 3], update: [1], delete: [2, 3]] do
+    test "#{change}: writes that wait together share a statement", %{store: store} do
+      keys = [:a, "quote \" and \\", {1, [2, 3]}, "NULL"]
+      writes = for key <- keys, do: prepare(unquote(change), store, key)
+      report_statements()
+      results = Task.await_many(share(store, writes))
+      # One insert or deletion in 256 also looks for expired receipts.
+      assert count_statements() in unquote(statements)
+      Enum.zip_with(results, keys, &assert_saved(&1, store, &2))
+      assert count_receipts() == 0
+    end
+
+    test "#{change}: a conflict fails only its key, also within a statement", %{store: store} do
+      [stale, raced, other] = for key <- 1..3, do: prepare(unquote(change), store, key)
+      first = stale.()
+      [late, one, two, result] = Task.await_many(share(store, [stale, raced, raced, other]))
+      assert late == {:error, :conflict}
+      assert [winner] = [one, two] -- [{:error, :conflict}]
+      Enum.zip_with([first, winner, result], 1..3, &assert_saved(&1, store, &2))
+    end
+
+    test "#{change}: a row that the database refuses fails only its key", %{store: store} do
+      writes = for key <- 1..3, do: prepare(unquote(change), store, key)
+
+      {:ok, _} =
+        Repo.query("""
+        CREATE OR REPLACE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN IF coalesce(NEW.key, OLD.key) = '2' THEN RAISE 'bad row'; END IF; RETURN NULL; END $$
+        """)
+
+      {:ok, _} =
+        Repo.query("""
+        CREATE TRIGGER refuse AFTER #{unquote(change)} ON barrel_p2p_entities
+        FOR EACH ROW EXECUTE FUNCTION refuse()
+        """)
+
+      assert [one, {:error, {:database, message}}, three] = Task.await_many(share(store, writes))
+      assert message =~ "bad row"
+      Enum.zip_with([one, three], [1, 3], &assert_saved(&1, store, &2))
+    end
+
+    test "#{change}: a locked row delays only its key", %{store: store} do
+      writes = for key <- [:key, 1, 2], do: prepare(unquote(change), store, key)
+      later = prepare(unquote(change), store, 3)
+
+      locked =
+        Repo.while_uncommitted(lock_key(unquote(change)), fn ->
+          [locked | others] = share(store, writes)
+          results = Task.await_many(others, :infinity) ++ [later.()]
+          Enum.zip_with(results, 1..3, &assert_saved(&1, store, &2))
+          assert Task.yield(locked, 0) == nil
+          locked
+        end)
+
+      assert_saved(Task.await(locked, :infinity), store, :key)
+    end
+
+    for fault <- [:statement, :reply] do
+      test "#{change}: a shared statement with a lost #{fault} takes effect once", %{store: store} do
+        writes = for key <- 1..3, do: prepare(unquote(change), store, key)
+        lose(unquote(fault))
+        Enum.zip_with(Task.await_many(share(store, writes)), 1..3, &assert_saved(&1, store, &2))
+      end
+    end
+
+    test "#{change}: a shared statement that arrives late does nothing", %{store: store} do
+      writes = for key <- 1..3, do: prepare(unquote(change), store, key)
+      lose(:statement)
+      Enum.zip_with(Task.await_many(share(store, writes)), 1..3, &assert_saved(&1, store, &2))
+      {:ok, _} = Repo.query(@remove)
+      assert_received {:lost, send}
+      send.()
+      for key <- 1..3, do: assert(EctoStore.load(store, key) == :not_found)
+    end
+
+    test "#{change}: a lost reply to a shared statement is no conflict", %{store: store} do
+      writes = for key <- 1..3, do: prepare(unquote(change), store, key)
+      lose(:reply, fn -> {:ok, _} = Repo.query(@overwrite <> " AND key = '2'") end)
+      outcomes = Enum.map(Task.await_many(share(store, writes)), &outcome/1)
+      assert outcomes == [:ok, unquote(if change == :update, do: :unknown, else: :ok), :ok]
+    end
+
+    test "#{change}: two nodes write the same keys in opposite orders", %{dir: dir, store: store} do
+      # The lanes of this store are apart from those of the other.
+      other = %{store | batcher: OtherNode}
+      keys = Enum.to_list(1..6)
+      expected = for key <- keys, do: prepare_version(unquote(change), store, key)
+      writes = &Enum.zip_with(keys, expected, fn key, v -> write(unquote(change), &1, key, v) end)
+
+      # Each statement is slow enough to hold some keys while the other one takes its own.
+      {:ok, _} =
+        Repo.query("""
+        CREATE OR REPLACE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN PERFORM pg_sleep(0.01); RETURN coalesce(NEW, OLD); END $$
+        """)
+
+      {:ok, _} =
+        Repo.query("""
+        CREATE TRIGGER delay BEFORE #{unquote(change)} ON barrel_p2p_entities
+        FOR EACH ROW EXECUTE FUNCTION delay()
+        """)
+
+      hold_statements()
+      left = share(store, writes.(store))
+      right = Enum.reverse(share(other, Enum.reverse(writes.(other))))
+      senders = [next_statement(), next_statement()]
+      Application.delete_env(:shop, :network)
+      for sender <- senders, do: send(sender, :continue)
+
+      for {key, one, two} <- Enum.zip([keys, left, right]) do
+        assert [winner] = Task.await_many([one, two], :infinity) -- [{:error, :conflict}]
+        assert_saved(winner, store, key)
+      end
+
+      refute File.read!("#{dir}/log") =~ "deadlock"
+    end
+  end
+
+  test "a batch is limited, and a large state has its own statement", %{store: store} do
+    state = :rand.bytes(30_000)
+    versions = for key <- 1..12, do: {key, prepare_version(:update, store, key)}
+
+    writes =
+      for {key, version} <- versions, do: fn -> EctoStore.save(store, key, state, version) end
+
+    report_statements()
+    [{:ok, version} | _] = results = Task.await_many(share(store, writes), :infinity)
+    assert Enum.uniq(Enum.map(results, &outcome/1)) == [:ok]
+    assert count_statements() == 2
+
+    :sys.suspend(store.batcher)
+    result = EctoStore.save(store, 1, state <> state, version)
+    :sys.resume(store.batcher)
+    assert {:ok, _} = result
+  end
+
+  test "a statement that hangs does not stop the writes of other keys", %{store: store} do
+    [hung, other] = for key <- 1..2, do: prepare(:update, store, key)
+    hold_statements()
+    task = Task.async(hung)
+    assert next_statement() == task.pid
+    Application.delete_env(:shop, :network)
+    assert_saved(other.(), store, 2)
+    send(task.pid, :continue)
+    assert_saved(Task.await(task), store, 1)
+  end
+
+  test "the write of a process that was killed while it waited is not sent", %{store: store} do
+    [killed | others] = for key <- 1..3, do: prepare(:update, store, key)
+    kill = fn [first | _] -> Task.shutdown(first, :brutal_kill) end
+    [_killed | tasks] = share(store, [killed | others], kill)
+    Enum.zip_with(Task.await_many(tasks), 2..3, &assert_saved(&1, store, &2))
+    assert {:ok, :old, _} = EctoStore.load(store, 1)
+  end
+
+  test "a write whose sender is killed fails, and its repetition is the same", %{store: store} do
+    writes = for key <- 1..2, do: prepare(:update, store, key)
+
+    set_network(fn send ->
+      Application.delete_env(:shop, :network)
+      send.()
+      Process.exit(self(), :kill)
+    end)
+
+    tasks = share(store, for(write <- writes, do: fn -> {write.(), write.()} end))
+
+    for {{failure, result}, key} <- Enum.zip(Task.await_many(tasks), 1..2) do
+      assert {:error, {:database, _}} = failure
+      assert_saved(result, store, key)
+    end
   end
 
   test "in the sandbox, each process sends its own statement" do
@@ -229,10 +393,13 @@ defmodule BarrelP2P.EctoStoreTest do
     store = EctoStore.for_entities(Repo, :carts)
     hold_statements()
     reads = for key <- 1..4, do: read_async(store, key)
-    senders = for _ <- reads, do: next_statement()
-    assert Enum.sort(senders) == Enum.sort(for read <- reads, do: read.pid)
+    writes = for key <- 5..8, do: Task.async(write(:insert, store, key, :undefined))
+    senders = for _ <- reads ++ writes, do: next_statement()
+    assert Enum.sort(senders) == Enum.sort(for task <- reads ++ writes, do: task.pid)
+    Application.delete_env(:shop, :network)
     for sender <- senders, do: send(sender, :continue)
     assert Enum.uniq(Task.await_many(reads)) == [{:ok, :undefined}]
+    Enum.zip_with(Task.await_many(writes), 5..8, &assert_saved(&1, store, &2))
   end
 
   test "a start that gets no connection names that cause", %{store: store} do
@@ -356,14 +523,75 @@ defmodule BarrelP2P.EctoStoreTest do
   end
 
   # Returns a function that makes the change.
-  defp prepare(:insert, store, key), do: fn -> EctoStore.save(store, key, :new, :undefined) end
-
   defp prepare(change, store, key) do
-    {:ok, version} = EctoStore.save(store, key, :old, :undefined)
+    write(change, store, key, prepare_version(change, store, key))
+  end
 
-    case change do
-      :update -> fn -> EctoStore.save(store, key, :new, version) end
-      :delete -> fn -> EctoStore.delete(store, key, version) end
+  defp prepare_version(:insert, _store, _key), do: :undefined
+
+  defp prepare_version(_change, store, key) do
+    {:ok, version} = EctoStore.save(store, key, :old, :undefined)
+    version
+  end
+
+  defp write(:delete, store, key, version), do: fn -> EctoStore.delete(store, key, version) end
+
+  defp write(_change, store, key, version),
+    do: fn -> EctoStore.save(store, key, :new, version) end
+
+  defp lock_key(:insert), do: @create
+  defp lock_key(_change), do: @overwrite <> " AND key = ':key'"
+
+  # Returns a task for each request. They find their lane busy, and so form one batch.
+  defp share(store, requests, meanwhile \\ fn _tasks -> :ok end) do
+    batcher = EctoStore.Limiter.find_or_start(EctoStore.Batcher, store.batcher, %{})
+    await(fn -> :sys.get_state(batcher) == %{} end)
+    :sys.suspend(batcher)
+
+    tasks =
+      for {request, count} <- Enum.with_index(requests, 1) do
+        task = Task.async(request)
+        await(fn -> length(list_requests(batcher)) == count end)
+        task
+      end
+
+    meanwhile.(tasks)
+    [lane | _] = list_requests(batcher)
+    take_lane(batcher, lane)
+    :sys.resume(batcher)
+    tasks
+  end
+
+  defp list_requests(batcher) do
+    {:messages, messages} = Process.info(batcher, :messages)
+    for {:"$gen_call", _from, {lane, _request, _bytes}} <- messages, do: lane
+  end
+
+  # Lets the batcher handle a request before those in its mailbox, which ends after them.
+  defp take_lane(batcher, lane) do
+    :sys.replace_state(batcher, fn lanes ->
+      {:noreply, taken} = EctoStore.Batcher.handle_call({lane, nil, 0}, {self(), :tag}, lanes)
+      receive do: ({:tag, {:alone, ended}} -> send(self(), ended))
+      taken
+    end)
+  end
+
+  defp await(condition), do: :ok = :barrel_p2p_test_node.await(condition, 30_000)
+
+  defp report_statements do
+    test = self()
+
+    set_network(fn send ->
+      send(test, :sent)
+      send.()
+    end)
+  end
+
+  defp count_statements do
+    receive do
+      :sent -> 1 + count_statements()
+    after
+      0 -> 0
     end
   end
 
@@ -388,12 +616,14 @@ defmodule BarrelP2P.EctoStoreTest do
 
   # Breaks the connection of the next statement. `meanwhile` runs before the store notices that.
   defp lose(part, meanwhile \\ fn -> :ok end) do
+    test = self()
+
     set_network(fn send ->
       Application.delete_env(:shop, :network)
 
       case part do
-        :statement -> send(self(), {:lost, send})
-        :reply -> {:ok, %{rows: [_]}} = send.()
+        :statement -> send(test, {:lost, send})
+        :reply -> {:ok, %{rows: [_ | _]}} = send.()
       end
 
       meanwhile.()
@@ -418,16 +648,6 @@ defmodule BarrelP2P.EctoStoreTest do
   end
 
   defp read_async(store, key), do: Task.async(fn -> EctoStore.read_version(store, key) end)
-
-  defp await_waiting(task) do
-    in_call = [current_function: {:gen, :do_call, 4}, status: :waiting]
-
-    :ok =
-      :barrel_p2p_test_node.await(
-        fn -> Process.info(task.pid, Keyword.keys(in_call)) == in_call end,
-        30_000
-      )
-  end
 
   defp race, do: [max_concurrency: 6, timeout: :infinity]
 end

@@ -26,7 +26,7 @@ defmodule IsolationTest do
     assert EctoStore.load(public, :key) == {:ok, :public, of_public}
   end
 
-  test "each owner of the sandbox reads its own rows through one store" do
+  test "each owner of the sandbox reads and writes its own rows through one store" do
     :ok = Shop.stop_repo()
     :ok = Shop.start_repo(pool: Sandbox)
     :ok = Sandbox.mode(Shop.Repo, :manual)
@@ -40,6 +40,12 @@ defmodule IsolationTest do
         assert EctoStore.read_version(store, key) == {:ok, version}
         assert EctoStore.read_version(store, key + 1) == {:ok, :undefined}
       end
+
+      version =
+        Enum.reduce(1..50, version, fn count, expected ->
+          assert {:ok, next} = EctoStore.save(store, key, count, expected)
+          next
+        end)
 
       assert EctoStore.save(store, key, :state, :undefined) == {:error, :conflict}
       assert EctoStore.delete(store, key, version) == :ok

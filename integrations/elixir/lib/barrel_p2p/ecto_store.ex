@@ -12,10 +12,10 @@ defmodule BarrelP2P.EctoStore do
   `BarrelP2P.EctoStore.Migration` creates the table. Its rows are kept apart by the `name` of
   their entities, so never change that name. Start the Repo before the entities.
 
-  Each write is one statement that compares the version of the row (optimistic locking), and a call
-  that changes nothing reads that version. So no reply is out of date, and no acknowledged update
-  is lost, while both sides of a netsplit run a key. The store uses no transaction, session setting
-  or named statement, and therefore works behind PgBouncer.
+  Each write compares the version of its row (optimistic locking), and a call that changes nothing
+  reads that version. So no reply is out of date, and no acknowledged update is lost, while both
+  sides of a netsplit run a key. Keys that wait together share a statement. The store uses no
+  transaction, session setting or named statement, and therefore works behind PgBouncer.
 
   `BarrelP2P.EctoStore.Key` describes the keys that it accepts.
   """

@@ -16,13 +16,23 @@ defmodule Repo do
 
   def config, do: Application.get_env(:shop, Repo, [])
 
-  def query(statement, parameters \\ []) do
+  def query(statement, parameters \\ []), do: connect(&execute(&1, statement, parameters))
+
+  @doc "Runs a statement in a transaction, which holds its locks until `meanwhile` has returned."
+  def while_uncommitted(statement, meanwhile) do
+    connect(fn connection ->
+      {:ok, [_begin, _result]} = pgsql(:squery, [connection, "BEGIN; #{statement}"])
+      meanwhile.()
+    end)
+  end
+
+  defp connect(function) do
     port = String.to_integer(System.fetch_env!("PGPORT"))
     address = [host: ~c"127.0.0.1", port: port, user: ~c"shop", database: ~c"postgres"]
 
     case pgsql(:connect, [[as_binary: true] ++ address]) do
       {:ok, connection} ->
-        result = execute(connection, statement, Enum.map(parameters, &encode/1))
+        result = function.(connection)
         :ok = close(connection)
         result
 
@@ -39,13 +49,15 @@ defmodule Repo do
   end
 
   defp execute(connection, statement, parameters) do
-    with {:ok, _, _, _} <- pgsql(:prepare, [connection, "", statement]),
+    with {:ok, _, types, _} <- pgsql(:prepare, [connection, "", statement]),
+         parameters = Enum.zip_with(types, parameters, &encode/2),
          {:ok, {_command, rows}} <- run_prepared(connection, parameters) do
       {:ok, %{rows: to_values(rows)}}
     else
       {:error, fields} ->
-        postgres = %{code: @codes[fields[:code]], pg_code: fields[:code]}
-        {:error, %Error{message: fields[:message], postgres: postgres}}
+        message = fields[:message]
+        postgres = %{code: @codes[fields[:code]], pg_code: fields[:code], message: message}
+        {:error, %Error{message: message, postgres: postgres}}
     end
   end
 
@@ -55,12 +67,18 @@ defmodule Repo do
   end
 
   # The driver sends a charlist as text, and knows no arrays.
-  defp encode(texts) when is_list(texts) do
-    quoted = for text <- texts, do: ~s("#{String.replace(text, ["\\", ~s(")], &("\\" <> &1))}")
+  defp encode(type, values) when is_list(values) do
+    quoted = for value <- values, do: ~s("#{escape(to_text(type, value))}")
     ~c"{#{Enum.join(quoted, ",")}}"
   end
 
-  defp encode(other), do: other
+  defp encode(_type, value), do: value
+
+  defp to_text(:_text, text), do: text
+  defp to_text(:_uuid, bytes), do: Base.encode16(bytes)
+  defp to_text(:_bytea, bytes), do: "\\x" <> Base.encode16(bytes)
+
+  defp escape(text), do: String.replace(text, ["\\", ~s(")], &("\\" <> &1))
 
   # The driver is no dependency, and the other tests compile without it.
   defp pgsql(function, arguments), do: apply(:pgsql, function, arguments)

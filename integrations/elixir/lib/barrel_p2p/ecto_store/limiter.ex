@@ -14,14 +14,10 @@ defmodule BarrelP2P.EctoStore.Limiter do
   # Below the default `start_timeout`, so that a start fails with this cause and not with `timeout`.
   @max_wait_ms 8000
 
-  @doc "Returns how long a statement waits for its turn."
-  @spec max_wait_ms() :: pos_integer()
-  def max_wait_ms, do: @max_wait_ms
-
   @doc "Returns the result of the function, which runs when fewer than `limit` others do."
   @spec run(module(), pos_integer(), function()) :: term()
   def run(repo, limit, function) do
-    server = find_or_start(__MODULE__, repo, limit)
+    server = find_or_start(__MODULE__, Module.concat(__MODULE__, repo), limit)
 
     try do
       GenServer.call(server, :acquire, @max_wait_ms)
@@ -35,10 +31,10 @@ defmodule BarrelP2P.EctoStore.Limiter do
     end
   end
 
-  @doc "Returns the process that a `GenServer` module has for a Repo."
-  @spec find_or_start(module(), module(), term()) :: pid()
-  def find_or_start(module, repo, argument) do
-    case GenServer.start(module, argument, name: Module.concat(module, repo)) do
+  @doc "Returns the process of a `GenServer` module that has this name."
+  @spec find_or_start(module(), atom(), term()) :: pid()
+  def find_or_start(module, name, argument) do
+    case GenServer.start(module, argument, name: name) do
       {:ok, server} -> server
       {:error, {:already_started, server}} -> server
     end

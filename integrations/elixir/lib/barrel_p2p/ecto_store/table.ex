@@ -5,13 +5,14 @@ defmodule BarrelP2P.EctoStore.Table do
 
   @compile {:no_warn_undefined, Ecto.Adapters.SQL}
 
-  alias BarrelP2P.EctoStore.Limiter
+  alias BarrelP2P.EctoStore.{Batcher, Limiter}
 
-  @enforce_keys [:repo, :sql_name, :entities, :pool_size, :timeout, :sandbox?, :options]
+  @enforce_keys [:repo, :batcher, :sql_name, :entities, :pool_size, :timeout, :sandbox?, :options]
   defstruct @enforce_keys
 
   @type t :: %__MODULE__{
           repo: module(),
+          batcher: atom(),
           sql_name: String.t(),
           entities: String.t(),
           pool_size: pos_integer(),
@@ -19,6 +20,7 @@ defmodule BarrelP2P.EctoStore.Table do
           sandbox?: boolean(),
           options: keyword()
         }
+  @type statement :: {sql :: String.t(), parameters :: list()}
   @type error :: {:error, {:database, String.t()}}
 
   # PostgreSQL cuts a longer name in silence.
@@ -34,6 +36,7 @@ defmodule BarrelP2P.EctoStore.Table do
 
     %__MODULE__{
       repo: repo,
+      batcher: Module.concat(Batcher, repo),
       sql_name: sql_name(prefix),
       entities: entities,
       pool_size: Keyword.get(config, :pool_size, 10),
@@ -90,10 +93,10 @@ defmodule BarrelP2P.EctoStore.Table do
   @spec in_turn(t(), function()) :: term()
   def in_turn(table, function), do: Limiter.run(table.repo, table.pool_size, function)
 
-  @doc "Like `execute/3`, for a statement whose repetition needs no care."
-  @spec query(t(), String.t(), list()) :: {:ok, [list()]} | error()
-  def query(table, statement, parameters) do
-    {result, _unanswered} = execute(table, statement, parameters)
+  @doc "Like `execute/2`, for a statement whose repetition needs no care."
+  @spec query(t(), statement()) :: {:ok, [list()]} | error()
+  def query(table, statement) do
+    {result, _unanswered} = execute(table, statement)
     result
   end
 
@@ -101,10 +104,31 @@ defmodule BarrelP2P.EctoStore.Table do
   Sends a statement, and again if its connection breaks. Also returns the number of sends without
   an answer. Each of those may have taken effect, or may still do so.
   """
-  @spec execute(t(), String.t(), list()) :: {{:ok, [list()]} | error(), non_neg_integer()}
-  def execute(table, statement, parameters) do
-    send = fn -> send_once(table, statement, parameters) end
+  @spec execute(t(), statement()) :: {{:ok, [list()]} | error(), non_neg_integer()}
+  def execute(table, statement) do
+    send = fn -> send_once(table, statement) end
     repeat(table, send, now_ms(), table.pool_size + @extra_repeats, 0)
+  end
+
+  @doc """
+  Like `execute/2`, for a statement whose parts the caller can send again. A failure is a result
+  without rows, unless the time is over or the pool has no connection.
+  """
+  @spec execute_once(t(), statement()) :: {{:ok, [list()]} | error(), 0..1}
+  def execute_once(table, statement) do
+    began = now_ms()
+
+    case send_once(table, statement) do
+      {:ok, rows} ->
+        {{:ok, rows}, 0}
+
+      {failure, message} ->
+        if failure != :unsent and now_ms() - began < table.timeout do
+          {{:ok, []}, count_unanswered(failure)}
+        else
+          {{:error, {:database, message}}, count_unanswered(failure)}
+        end
+    end
   end
 
   defp repeat(table, send, began, repeats, unanswered) do
@@ -113,7 +137,7 @@ defmodule BarrelP2P.EctoStore.Table do
         {{:ok, rows}, unanswered}
 
       {failure, message} ->
-        unanswered = if failure in [:broken, :crashed], do: unanswered + 1, else: unanswered
+        unanswered = unanswered + count_unanswered(failure)
 
         if failure in [:broken, :overtaken] and repeats > 0 and now_ms() - began < table.timeout do
           repeat(table, send, began, repeats - 1, unanswered)
@@ -123,11 +147,14 @@ defmodule BarrelP2P.EctoStore.Table do
     end
   end
 
+  defp count_unanswered(failure) when failure in [:broken, :crashed], do: 1
+  defp count_unanswered(_failure), do: 0
+
   # `Repo.query` would follow a `put_dynamic_repo` in a callback, and save to another database.
-  defp send_once(table, statement, parameters) do
-    case Ecto.Adapters.SQL.query(table.repo, statement, parameters, table.options) do
+  defp send_once(table, {sql, parameters}) do
+    case Ecto.Adapters.SQL.query(table.repo, sql, parameters, table.options) do
       {:ok, %{rows: rows}} -> {:ok, rows}
-      # The receipt of this write exists, so the statement has changed no row.
+      # The receipt of a write exists, so the statement has changed no row.
       {:error, %{postgres: %{code: :unique_violation}}} -> {:ok, []}
       {:error, exception} -> {classify(exception), explain(table, exception)}
     end
@@ -144,7 +171,7 @@ defmodule BarrelP2P.EctoStore.Table do
   defp classify(%{postgres: %{pg_code: "08" <> _}}), do: :broken
   defp classify(%{postgres: %{pg_code: "57P" <> _}}), do: :broken
   defp classify(%{postgres: %{pg_code: _}}), do: :refused
-  defp classify(%{reason: :queue_timeout}), do: :refused
+  defp classify(%{reason: :queue_timeout}), do: :unsent
   defp classify(_exception), do: :broken
 
   defp explain(table, %{postgres: %{code: :undefined_table}}) do

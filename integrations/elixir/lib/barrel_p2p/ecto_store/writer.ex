@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 defmodule BarrelP2P.EctoStore.Writer do
   @moduledoc false
-  # Writes that take effect once, however often they are sent. Runs in the process of a key.
+  # Writes that take effect once, however often they are sent.
   #
-  # The writer chooses the new version. If its statement changes no row, it looks for that version:
+  # Writes of one kind that wait together share a statement, which is sent once. Each write that it has
+  # not made continues alone, in the process of its key. So a conflict, a locked row or a row that the
+  # database refuses concerns only that key.
+  #
+  # The writer chooses the new version. If its own statement changes no row, it looks for that version:
   #
   #     found                                   an earlier send has taken effect
   #     not found, each send was answered       `:conflict`: nothing was saved
@@ -15,42 +19,61 @@ defmodule BarrelP2P.EctoStore.Writer do
   #
   # The writer removes its receipt when no send can still arrive. Other receipts expire.
 
-  alias BarrelP2P.EctoStore.Table
+  alias BarrelP2P.EctoStore.{Batcher, Statements, Table}
+
+  @behaviour Batcher
 
   @type change ::
           {:insert, state :: binary()}
           | {:update, expected :: binary(), state :: binary()}
           | {:delete, expected :: binary()}
+  @typedoc "Each `unanswered` send may have taken effect, or may still do so."
+  @type t :: %{
+          key: String.t(),
+          change: change(),
+          version: binary(),
+          unanswered: non_neg_integer()
+        }
 
-  # Far longer than TCP or a pooler holds a statement.
-  @receipt_seconds 86_400
-  # The state of a receipt is its time on the server.
-  @now "extract(epoch FROM now())::bigint"
-
-  @doc "Returns the new version. If the caller repeats a write that has failed, it is the same write."
+  @doc """
+  Returns the new version. If the caller repeats a write that has failed, it is the same write. Runs in
+  the process of a key.
+  """
   @spec write(Table.t(), String.t(), change()) ::
           {:ok, binary()} | {:error, :conflict | :unknown} | Table.error()
   def write(table, key, change) do
-    Table.in_turn(table, fn ->
-      {version, earlier} = resume({table, key, change})
-      {statement, parameters} = statement(table.sql_name, change)
-      parameters = [table.entities, key, version | parameters]
-      {result, unanswered} = Table.execute(table, statement, parameters)
-      unanswered = earlier + unanswered
+    {version, earlier} = resume({table, key, change})
+    write = %{key: key, change: change, version: version, unanswered: earlier}
+    finish(Batcher.run(table, lane(write), write, measure(write)), table, write)
+  end
 
-      case settle(result, table, key, version, unanswered) do
-        {:saved, open} ->
-          clean_up(change, table, version, open)
-          {:ok, version}
+  defp finish(:saved, _table, write), do: {:ok, write.version}
+  defp finish(:conflict, _table, _write), do: {:error, :conflict}
+  defp finish(:unknown, _table, _write), do: {:error, :unknown}
 
-        {:error, {:database, _message}} = error ->
-          Process.put(__MODULE__, {digest({table, key, change}), version, unanswered})
-          error
+  defp finish({:left, unanswered}, table, write) do
+    write = %{write | unanswered: unanswered}
+    finish(Batcher.run_alone(table, lane(write), write), table, write)
+  end
 
-        {:error, _conflict_or_unknown} = error ->
-          error
-      end
-    end)
+  defp finish({:failed, reason, unanswered}, table, write) do
+    Process.put(__MODULE__, {digest({table, write.key, write.change}), write.version, unanswered})
+    {:error, reason}
+  end
+
+  defp finish({:error, no_connection}, table, %{unanswered: 0} = write) do
+    finish({:failed, no_connection, 0}, table, write)
+  end
+
+  defp finish({:error, _no_connection}, table, write) do
+    reason = {:database, "a statement got no answer, and no connection was free to repeat it"}
+    finish({:failed, reason, write.unanswered}, table, write)
+  end
+
+  # The number of sends is unknown. Two keep the receipt, also if one is found.
+  defp finish(:unanswered, table, write) do
+    reason = {:database, "the process that sends the statement has exited"}
+    finish({:failed, reason, write.unanswered + 2}, table, write)
   end
 
   defp resume(write) do
@@ -64,74 +87,67 @@ defmodule BarrelP2P.EctoStore.Writer do
 
   defp digest(term), do: :erlang.md5(:erlang.term_to_binary(term))
 
-  defp statement(table, {:insert, state}) do
-    insert = """
-    INSERT INTO #{table} (name, key, version, state) VALUES ($1, $2, $3, $4)
-    ON CONFLICT DO NOTHING
-    """
+  defp lane(write), do: {__MODULE__, elem(write.change, 0)}
 
-    {add_receipt(table, insert), [state]}
-  end
+  defp measure(%{key: key, change: {:insert, state}}), do: byte_size(key) + byte_size(state)
+  defp measure(%{key: key, change: {:update, _, state}}), do: byte_size(key) + byte_size(state)
+  defp measure(%{key: key, change: {:delete, _expected}}), do: byte_size(key)
 
-  defp statement(table, {:update, expected, state}) do
-    update = """
-    UPDATE #{table} SET version = $3, state = $5
-    WHERE name = $1 AND key = $2 AND version = $4 RETURNING version
-    """
+  @impl true
+  def send_batch(table, kind, [write]) do
+    {result, unanswered} = Table.execute(table, Statements.write_one(table, write))
+    unanswered = write.unanswered + unanswered
 
-    {update, [expected, state]}
-  end
+    case settle(result, table, write, unanswered) do
+      {:saved, open} ->
+        clean_up(kind, table, [%{write | unanswered: open}])
+        [:saved]
 
-  defp statement(table, {:delete, expected}) do
-    delete = "DELETE FROM #{table} WHERE name = $1 AND key = $2 AND version = $4"
-    {add_receipt(table, delete), [expected]}
-  end
-
-  defp add_receipt(table, statement) do
-    """
-    WITH changed AS (#{statement} RETURNING version)
-    INSERT INTO #{table} (name, key, version, state)
-    SELECT 'receipt', $3::uuid::text, $3::uuid, int8send(#{@now}) FROM changed RETURNING version
-    """
-  end
-
-  # With `:saved` comes the number of sends that may still arrive.
-  defp settle({:ok, [_row]}, _table, _key, _version, unanswered), do: {:saved, unanswered}
-  defp settle({:error, reason}, _table, _key, _version, _unanswered), do: {:error, reason}
-
-  # This is a statement of its own, so that it sees a send for whose lock the last one has waited.
-  defp settle({:ok, []}, table, key, version, unanswered) do
-    select = """
-    SELECT version FROM #{table.sql_name} WHERE version = $3::uuid
-    AND (name = $1 AND key = $2 OR name = 'receipt' AND key = $3::uuid::text)
-    """
-
-    case Table.query(table, select, [table.entities, key, version]) do
-      {:ok, [_ | _]} -> {:saved, max(unanswered - 1, 0)}
-      {:ok, []} when unanswered == 0 -> {:error, :conflict}
-      {:ok, []} -> {:error, :unknown}
-      {:error, reason} -> {:error, reason}
+      failure ->
+        [failure]
     end
   end
 
-  # The write has succeeded, also if this fails.
-  defp clean_up({:update, _expected, _state}, _table, _version, _open), do: :ok
+  def send_batch(table, kind, writes) do
+    case Table.execute_once(table, Statements.write_many(table, kind, writes)) do
+      {{:ok, rows}, unanswered} ->
+        versions = MapSet.new(rows, &hd/1)
+        saved? = &MapSet.member?(versions, &1.version)
+        clean_up(kind, table, Enum.filter(writes, saved?))
 
-  defp clean_up(_change, table, version, 0) do
-    delete = "DELETE FROM #{table.sql_name} WHERE name = 'receipt' AND key = $1::uuid::text"
-    Table.query(table, delete, [version])
-    # A killed node leaves receipts too. Looking for them reads all, so one write in 256 does it.
-    if :binary.first(version) == 0, do: expire_receipts(table)
+        for write <- writes do
+          if saved?.(write), do: :saved, else: {:left, write.unanswered + unanswered}
+        end
+
+      {{:error, reason}, unanswered} ->
+        for write <- writes, do: {:failed, reason, write.unanswered + unanswered}
+    end
   end
 
-  defp clean_up(_change, table, _version, _open), do: expire_receipts(table)
+  # With `:saved` comes the number of sends that may still arrive.
+  defp settle({:ok, [_row]}, _table, _write, unanswered), do: {:saved, unanswered}
+  defp settle({:error, reason}, _table, _write, unanswered), do: {:failed, reason, unanswered}
 
-  defp expire_receipts(table) do
-    delete = """
-    DELETE FROM #{table.sql_name}
-    WHERE name = 'receipt' AND state < int8send(#{@now} - #{@receipt_seconds})
-    """
+  # This is a statement of its own, so that it sees a send for whose lock the last one has waited.
+  defp settle({:ok, []}, table, write, unanswered) do
+    case Table.query(table, Statements.find_write(table, write)) do
+      {:ok, [_ | _]} -> {:saved, max(unanswered - 1, 0)}
+      {:ok, []} when unanswered == 0 -> :conflict
+      {:ok, []} -> :unknown
+      {:error, reason} -> {:failed, reason, unanswered}
+    end
+  end
 
-    Table.query(table, delete, [])
+  # The writes have succeeded, also if this fails.
+  defp clean_up(:update, _table, _saved), do: :ok
+
+  defp clean_up(_kind, table, saved) do
+    closed = for %{unanswered: 0, version: version} <- saved, do: version
+    if closed != [], do: Table.query(table, Statements.delete_receipts(table, closed))
+
+    # A killed node leaves receipts too. Looking for them reads all, so one write in 256 does it.
+    if Enum.any?(saved, &(&1.unanswered > 0 or :binary.first(&1.version) == 0)) do
+      Table.query(table, Statements.expire_receipts(table))
+    end
   end
 end
