@@ -16,6 +16,9 @@
     local_reads_need_no_group/1,
     large_and_many_reads_get_their_own_answers/1,
     one_of_several_writers_wins/1,
+    writes_that_wait_together_share_a_trip_and_get_their_own_replies/1,
+    a_batch_without_a_reply_does_not_hold_back_the_next/1,
+    a_batch_outlasts_its_leader/1,
     a_state_may_have_one_mebibyte/1,
     a_save_that_is_repeated_after_a_timeout_takes_effect_once/1,
     two_kinds_share_a_group_and_one_is_dropped/1,
@@ -28,6 +31,7 @@
 
 -define(THREE, [a, b, c]).
 -define(WAIT_MS, 60000).
+-define(TRIP, {barrel_p2p_raft_pipeline, send, 3}).
 
 suite() ->
     [{timetrap, {minutes, 5}}].
@@ -40,6 +44,9 @@ all() ->
         local_reads_need_no_group,
         large_and_many_reads_get_their_own_answers,
         one_of_several_writers_wins,
+        writes_that_wait_together_share_a_trip_and_get_their_own_replies,
+        a_batch_without_a_reply_does_not_hold_back_the_next,
+        a_batch_outlasts_its_leader,
         a_state_may_have_one_mebibyte,
         a_save_that_is_repeated_after_a_timeout_takes_effect_once,
         two_kinds_share_a_group_and_one_is_dropped,
@@ -140,6 +147,57 @@ one_of_several_writers_wins(Config) ->
     ?assertEqual({error, conflict}, raft_nodes:store(Client, delete, [raced, Second])),
     ?assertNot(lists:member(Race(undefined), [First, Second])).
 
+%% The first write finds the writer idle, and goes alone.
+writes_that_wait_together_share_a_trip_and_get_their_own_replies(Config) ->
+    Check = fun() ->
+        [Stale, Deleted] = Keys = [{Name, node()} || Name <- [stale, deleted]],
+        [{ok, _}, {ok, Version}] = [save(Key, old, undefined) || Key <- Keys],
+        Writes = [
+            fun() -> barrel_p2p_raft_store:delete({shop, carts}, Deleted, Version) end,
+            fun() -> save(Stale, new, undefined) end
+        ],
+        Saves = list_saves({small, node()}, 40, 10),
+        {[{ok, _}, ok, {error, conflict} | Saved], 2} = write_together([hd(Saves) | Writes ++ tl(Saves)]),
+        ?assertEqual(Saved, tl(read_versions({small, node()}, 40))),
+        {Large, Trips} = write_together(list_saves({large, node()}, 7, 100000)),
+        ?assertEqual({read_versions({large, node()}, 7), 3}, {Large, Trips})
+    end,
+    Client = ?config(client, Config),
+    [ok = cluster:run(Node, Check) || Node <- [Client, raft_nodes:leader(Client)]].
+
+a_batch_without_a_reply_does_not_hold_back_the_next(Config) ->
+    Logs = lists:map(fun raft_nodes:log_writer/1, ?config(servers, Config)),
+    cluster:run(?config(client, Config), fun() ->
+        lists:foreach(fun sys:suspend/1, Logs),
+        ok = count_trips(),
+        Writers = [start_write(Save) || Save <- list_saves(held, 2, 10)],
+        ok = barrel_p2p_test_node:await(fun() -> get_trips() >= 2 end, ?WAIT_MS),
+        lists:foreach(fun sys:resume/1, Logs),
+        Results = lists:map(fun await_write/1, Writers),
+        ?assertEqual(read_versions(held, 2), Results)
+    end).
+
+%% The commands wait in the mailbox of the leader when that is killed.
+a_batch_outlasts_its_leader(Config) ->
+    Client = ?config(client, Config),
+    Leader = raft_nodes:leader(Client),
+    Server = find_process(server, Leader),
+    cluster:run(Client, fun() ->
+        {ok, _} = save(routed, 1, undefined),
+        ok = sys:suspend(Server),
+        Writers = [start_write(Save) || Save <- list_saves(orphaned, 20, 10)],
+        HasAll = fun() ->
+            {messages, Messages} = erpc:call(Leader, erlang, process_info, [Server, messages]),
+            length([Command || {'$gen_cast', {command, _, Command}} <- Messages]) >= 20
+        end,
+        ok = barrel_p2p_test_node:await(HasAll, ?WAIT_MS),
+        true = exit(Server, kill),
+        Results = lists:map(fun await_write/1, Writers),
+        ?assertEqual(read_versions(orphaned, 20), Results)
+    end),
+    ok = raft_nodes:await_voters(Client, ?THREE),
+    ok = raft_nodes:await_ready(Leader, ok).
+
 a_state_may_have_one_mebibyte(Config) ->
     Client = ?config(client, Config),
     Largest = rand:bytes(1 bsl 20),
@@ -234,7 +292,7 @@ killed_processes_of_the_leader_start_again(Config) ->
         ?assertEqual({ok, Part, Next}, raft_nodes:store(Leader, load, [killed])),
         Next
     end,
-    lists:foldl(Kill, undefined, [locator, steward, server, log_writer]).
+    lists:foldl(Kill, undefined, [locator, writer, steward, server, log_writer]).
 
 find_process(server, Node) ->
     cluster:call(Node, erlang, whereis, [element(1, raft_nodes:local_id(Node))]);
@@ -251,6 +309,52 @@ find_process(Child, Node) ->
 
 all_nodes(Config) ->
     [?config(client, Config) | ?config(servers, Config)].
+
+save(Key, State, Version) ->
+    barrel_p2p_raft_store:save({shop, carts}, Key, State, Version).
+
+list_saves(Name, Count, Bytes) ->
+    [fun() -> save({Name, Number}, <<Number:Bytes/unit:8>>, undefined) end || Number <- lists:seq(1, Count)].
+
+read_versions(Name, Count) ->
+    [barrel_p2p_raft_store:read_version({shop, carts}, {Name, Number}) || Number <- lists:seq(1, Count)].
+
+%% Returns the results, and the number of trips to the leader.
+write_together(Writes) ->
+    Writer = barrel_p2p_raft_local:get(shop, writer),
+    IsIdle = fun() -> element(3, sys:get_state(Writer)) =:= idle end,
+    ok = barrel_p2p_test_node:await(IsIdle, ?WAIT_MS),
+    ok = sys:suspend(Writer),
+    Enqueue = fun({Count, Write}) ->
+        Started = start_write(Write),
+        IsQueued = fun() ->
+            {messages, Messages} = process_info(Writer, messages),
+            length([From || {'$gen_call', From, _} <- Messages]) =:= Count
+        end,
+        ok = barrel_p2p_test_node:await(IsQueued, ?WAIT_MS),
+        Started
+    end,
+    Waiting = lists:map(Enqueue, lists:enumerate(Writes)),
+    ok = count_trips(),
+    ok = sys:resume(Writer),
+    Results = lists:map(fun await_write/1, Waiting),
+    {Results, get_trips()}.
+
+start_write(Write) ->
+    erpc:send_request(node(), Write).
+
+await_write(Request) ->
+    erpc:receive_response(Request).
+
+count_trips() ->
+    {module, _} = code:ensure_loaded(barrel_p2p_raft_pipeline),
+    1 = erlang:trace_pattern(?TRIP, true, [call_count]),
+    1 = erlang:trace_pattern(?TRIP, restart, [call_count]),
+    ok.
+
+get_trips() ->
+    {call_count, Count} = erlang:trace_info(?TRIP, call_count),
+    Count.
 
 add(Node, Entities, Key) ->
     cluster:call(Node, barrel_p2p_entity, call, [Entities, Key, add, ?WAIT_MS]).

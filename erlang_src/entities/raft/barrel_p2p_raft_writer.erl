@@ -4,8 +4,14 @@
 %%% @doc The process that sends the saves and deletions of this node to a Raft group in batches
 %%% (group commit). Each write stays a command of its own, with its own reply.
 %%%
-%%% A write goes at once if no batch is on its way. Otherwise it joins the next one, which goes when the
-%%% last one has its replies or is overdue, or when it is full. So several batches can be on their way.
+%%% <pre>
+%%% idle --- a write ---> sending --- has ended, with many callers ---> gathering
+%%%   ^                    |    ^                                           |
+%%%   +-- nothing waits ---+    +-- as many wait again, or a delay is over -+
+%%% </pre>
+%%%
+%%% A write that finds the process idle goes at once. The others join the next batch. That also goes when
+%%% it is full, or when the last one is overdue, so several can be on their way.
 -module(barrel_p2p_raft_writer).
 -behaviour(gen_server).
 
@@ -18,10 +24,13 @@
 
 -record(state, {
     name :: barrel_p2p_raft:name(),
-    %% the process of the last batch, until that has ended or is overdue
-    awaited = none :: {pid(), Timer :: reference()} | none,
-    %% the next batch, newest first; empty unless a batch is awaited
+    phase = idle :: idle | {sending | gathering, Writes :: pos_integer()},
+    %% unless idle: the process of the last batch, and the timer at which the next one is due
+    sender :: pid() | undefined,
+    timer :: reference() | undefined,
+    %% the next batch, newest first
     waiters = [] :: [{gen_server:from(), command()}],
+    count = 0 :: non_neg_integer(),
     bytes = 0 :: non_neg_integer()
 }).
 
@@ -30,6 +39,10 @@
 -define(WRITE_BYTES, 256).
 %% The longest wait for the writes of other keys, as on a slow disk or a long line.
 -define(OVERDUE_MS, 20).
+%% Like `commit_siblings' and `commit_delay' of PostgreSQL. Without the delay, busy callers form two
+%% halves that take turns, and need twice the syncs.
+-define(SIBLINGS, 5).
+-define(DELAY_MS, 1).
 
 %% @doc Runs in the supervisor of the group.
 -spec start_link(barrel_p2p_raft:name()) -> gen_server:start_ret().
@@ -57,10 +70,10 @@ init(Name) ->
 
 -spec handle_call(term(), gen_server:from(), #state{}) ->
     {noreply, #state{}} | {reply, {error, unknown_call}, #state{}}.
-handle_call({write, Command}, From, #state{waiters = Waiters, bytes = Before} = State) ->
+handle_call({write, Command}, From, #state{waiters = Waiters, count = Count, bytes = Before} = State) ->
     Bytes = Before + ?WRITE_BYTES + barrel_p2p_raft_machine:measure(Command),
-    Next = State#state{waiters = [{From, Command} | Waiters], bytes = Bytes},
-    case State#state.awaited =:= none orelse Bytes >= ?BATCH_BYTES of
+    Next = State#state{waiters = [{From, Command} | Waiters], count = Count + 1, bytes = Bytes},
+    case is_due(Next) of
         true -> {noreply, start_batch(Next)};
         false -> {noreply, Next}
     end;
@@ -73,9 +86,9 @@ handle_cast(Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({Event, Sender}, State) when Event =:= ended; Event =:= overdue ->
-    case State#state.awaited of
-        {Sender, _Timer} -> {noreply, start_batch(State)};
+handle_info({Event, Sender}, State) when Event =:= ended; Event =:= due ->
+    case State#state.sender of
+        Sender -> {noreply, handle_event(Event, State)};
         _LaterOrNone -> {noreply, State}
     end;
 handle_info(Message, State) ->
@@ -86,16 +99,30 @@ handle_info(Message, State) ->
 %%% Batches
 %%%===================================================================
 
-start_batch(#state{awaited = {_Sender, Timer}} = State) ->
-    _ = erlang:cancel_timer(Timer),
-    start_batch(State#state{awaited = none});
-start_batch(#state{waiters = []} = State) ->
-    State;
-start_batch(#state{name = Name, waiters = Waiters} = State) ->
+%% The callers of a batch that has ended are expected to write again.
+handle_event(ended, #state{phase = {sending, Sent}, count = Count} = State) when Sent + Count >= ?SIBLINGS ->
+    ok = cancel_timer(State),
+    Timer = erlang:send_after(?DELAY_MS, self(), {due, State#state.sender}),
+    State#state{phase = {gathering, Sent + Count}, timer = Timer};
+handle_event(_EndedOrDue, State) ->
+    start_batch(State).
+
+is_due(#state{phase = idle}) -> true;
+is_due(#state{phase = {gathering, Count}, count = Count}) -> true;
+is_due(#state{bytes = Bytes}) -> Bytes >= ?BATCH_BYTES.
+
+start_batch(#state{name = Name, waiters = []} = State) ->
+    ok = cancel_timer(State),
+    #state{name = Name};
+start_batch(#state{name = Name, waiters = Waiters, count = Count} = State) ->
+    ok = cancel_timer(State),
     Writer = self(),
     Sender = barrel_p2p_spawn:linked(fun() -> send_batch(Writer, Name, lists:reverse(Waiters)) end),
-    Timer = erlang:send_after(?OVERDUE_MS, Writer, {overdue, Sender}),
-    State#state{awaited = {Sender, Timer}, waiters = [], bytes = 0}.
+    Timer = erlang:send_after(?OVERDUE_MS, Writer, {due, Sender}),
+    #state{name = Name, phase = {sending, Count}, sender = Sender, timer = Timer}.
+
+cancel_timer(#state{phase = idle}) -> ok;
+cancel_timer(#state{timer = Timer}) -> erlang:cancel_timer(Timer, [{info, false}]).
 
 send_batch(Writer, Name, Batch) ->
     {Callers, Commands} = lists:unzip(Batch),

@@ -91,6 +91,17 @@ every_version_has_a_module_and_unknown_entries_do_no_harm_test() ->
     ?assertEqual({State, ok, []}, barrel_p2p_raft_machine:apply(Meta, {machine_version, 0, 1}, State)),
     expect([{{rename, carts, baskets}, {error, unknown_command}}, {barrier, {ok, 9}}]).
 
+%% After a restart, the log names processes of the former VM.
+a_command_of_a_batch_gets_no_reply_if_its_process_has_ended_test() ->
+    Reply = fun(Pid) ->
+        Meta = #{index => 2, term => 1, reply_mode => {notify, 1, Pid}},
+        element(2, barrel_p2p_raft_machine:apply(Meta, {1, save(undefined, 1)}, run([])))
+    end,
+    {Ended, Monitor} = spawn_monitor(fun() -> ok end),
+    receive
+        {'DOWN', Monitor, process, _, _} -> ?assertEqual([ok, '$ra_no_reply'], [Reply(self()), Reply(Ended)])
+    end.
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================
