@@ -147,7 +147,7 @@ one_of_several_writers_wins(Config) ->
     ?assertEqual({error, conflict}, raft_nodes:store(Client, delete, [raced, Second])),
     ?assertNot(lists:member(Race(undefined), [First, Second])).
 
-%% The first write finds the writer idle, and goes alone.
+%% The first four writes have too few siblings, and go alone.
 writes_that_wait_together_share_a_trip_and_get_their_own_replies(Config) ->
     Check = fun() ->
         [Stale, Deleted] = Keys = [{Name, node()} || Name <- [stale, deleted]],
@@ -156,11 +156,11 @@ writes_that_wait_together_share_a_trip_and_get_their_own_replies(Config) ->
             fun() -> barrel_p2p_raft_store:delete({shop, carts}, Deleted, Version) end,
             fun() -> save(Stale, new, undefined) end
         ],
-        Saves = list_saves({small, node()}, 40, 10),
-        {[{ok, _}, ok, {error, conflict} | Saved], 2} = write_together([hd(Saves) | Writes ++ tl(Saves)]),
-        ?assertEqual(Saved, tl(read_versions({small, node()}, 40))),
-        {Large, Trips} = write_together(list_saves({large, node()}, 7, 100000)),
-        ?assertEqual({read_versions({large, node()}, 7), 3}, {Large, Trips})
+        Small = write_together(list_saves({small, node()}, 40, 10) ++ Writes),
+        ?assertEqual({read_versions({small, node()}, 40) ++ [ok, {error, conflict}], 4 + 1}, Small),
+        %% Six of these fill a batch.
+        Large = write_together(list_saves({large, node()}, 16, 50000)),
+        ?assertEqual({read_versions({large, node()}, 16), 4 + 2}, Large)
     end,
     Client = ?config(client, Config),
     [ok = cluster:run(Node, Check) || Node <- [Client, raft_nodes:leader(Client)]].
@@ -170,11 +170,11 @@ a_batch_without_a_reply_does_not_hold_back_the_next(Config) ->
     cluster:run(?config(client, Config), fun() ->
         lists:foreach(fun sys:suspend/1, Logs),
         ok = count_trips(),
-        Writers = [start_write(Save) || Save <- list_saves(held, 2, 10)],
-        ok = barrel_p2p_test_node:await(fun() -> get_trips() >= 2 end, ?WAIT_MS),
+        Writers = [start_write(Save) || Save <- list_saves(held, 5, 10)],
+        ok = barrel_p2p_test_node:await(fun() -> get_trips() >= 5 end, ?WAIT_MS),
         lists:foreach(fun sys:resume/1, Logs),
         Results = lists:map(fun await_write/1, Writers),
-        ?assertEqual(read_versions(held, 2), Results)
+        ?assertEqual(read_versions(held, 5), Results)
     end).
 
 %% The commands wait in the mailbox of the leader when that is killed.

@@ -10,8 +10,8 @@
 %%%   +-- nothing waits ---+    +-- as many wait again, or a delay is over -+
 %%% </pre>
 %%%
-%%% A write that finds the process idle goes at once. The others join the next batch. That also goes when
-%%% it is full, or when the last one is overdue, so several can be on their way.
+%%% While there are few callers, each write goes at once. Otherwise it joins the next batch. That also goes
+%%% when it is full, or when the last one is overdue, so several can be on their way.
 -module(barrel_p2p_raft_writer).
 -behaviour(gen_server).
 
@@ -24,7 +24,9 @@
 
 -record(state, {
     name :: barrel_p2p_raft:name(),
-    phase = idle :: idle | {sending | gathering, Writes :: pos_integer()},
+    phase = idle :: idle | sending | {gathering, Expected :: pos_integer()},
+    %% the size of each batch on its way, by its process
+    sent = #{} :: #{pid() => pos_integer()},
     %% unless idle: the process of the last batch, and the timer at which the next one is due
     sender :: pid() | undefined,
     timer :: reference() | undefined,
@@ -39,8 +41,8 @@
 -define(WRITE_BYTES, 256).
 %% The longest wait for the writes of other keys, as on a slow disk or a long line.
 -define(OVERDUE_MS, 20).
-%% Like `commit_siblings' and `commit_delay' of PostgreSQL. Without the delay, busy callers form two
-%% halves that take turns, and need twice the syncs.
+%% Like `commit_siblings' and `commit_delay' of PostgreSQL. Fewer callers would only take turns.
+%% Without the delay, more would form two halves that do so, and need twice the syncs.
 -define(SIBLINGS, 5).
 -define(DELAY_MS, 1).
 
@@ -73,10 +75,7 @@ init(Name) ->
 handle_call({write, Command}, From, #state{waiters = Waiters, count = Count, bytes = Before} = State) ->
     Bytes = Before + ?WRITE_BYTES + barrel_p2p_raft_machine:measure(Command),
     Next = State#state{waiters = [{From, Command} | Waiters], count = Count + 1, bytes = Bytes},
-    case is_due(Next) of
-        true -> {noreply, start_batch(Next)};
-        false -> {noreply, Next}
-    end;
+    {noreply, handle_write(Next)};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -89,7 +88,7 @@ handle_cast(Message, State) ->
 handle_info({Event, Sender}, State) when Event =:= ended; Event =:= due ->
     case State#state.sender of
         Sender -> {noreply, handle_event(Event, State)};
-        _LaterOrNone -> {noreply, State}
+        _LaterOrNone -> {noreply, State#state{sent = maps:remove(Sender, State#state.sent)}}
     end;
 handle_info(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
@@ -99,27 +98,43 @@ handle_info(Message, State) ->
 %%% Batches
 %%%===================================================================
 
-%% The callers of a batch that has ended are expected to write again.
-handle_event(ended, #state{phase = {sending, Sent}, count = Count} = State) when Sent + Count >= ?SIBLINGS ->
-    ok = cancel_timer(State),
-    Timer = erlang:send_after(?DELAY_MS, self(), {due, State#state.sender}),
-    State#state{phase = {gathering, Sent + Count}, timer = Timer};
-handle_event(_EndedOrDue, State) ->
-    start_batch(State).
+handle_write(State) ->
+    case {count_callers(State) < ?SIBLINGS, is_due(State)} of
+        {true, _} -> start_batch(State);
+        {false, true} -> advance(State);
+        {false, false} -> State
+    end.
 
-is_due(#state{phase = idle}) -> true;
+%% The callers of a batch that has ended are expected to write again.
+handle_event(Event, #state{sender = Sender} = State) ->
+    case {Event, count_callers(State)} of
+        {ended, Callers} when Callers >= ?SIBLINGS ->
+            ok = cancel_timer(State),
+            Timer = erlang:send_after(?DELAY_MS, self(), {due, Sender}),
+            State#state{phase = {gathering, Callers}, timer = Timer};
+        _FewOrDue ->
+            advance(State)
+    end.
+
+count_callers(#state{phase = {gathering, Expected}}) -> Expected;
+count_callers(#state{sent = Sent, count = Count}) -> Count + lists:sum(maps:values(Sent)).
+
 is_due(#state{phase = {gathering, Count}, count = Count}) -> true;
 is_due(#state{bytes = Bytes}) -> Bytes >= ?BATCH_BYTES.
+
+%% Forgets the earlier batches, which may take seconds.
+advance(State) ->
+    start_batch(State#state{sent = #{}}).
 
 start_batch(#state{name = Name, waiters = []} = State) ->
     ok = cancel_timer(State),
     #state{name = Name};
-start_batch(#state{name = Name, waiters = Waiters, count = Count} = State) ->
+start_batch(#state{name = Name, sent = Sent, waiters = Waiters, count = Count} = State) ->
     ok = cancel_timer(State),
     Writer = self(),
     Sender = barrel_p2p_spawn:linked(fun() -> send_batch(Writer, Name, lists:reverse(Waiters)) end),
     Timer = erlang:send_after(?OVERDUE_MS, Writer, {due, Sender}),
-    #state{name = Name, phase = {sending, Count}, sender = Sender, timer = Timer}.
+    #state{name = Name, phase = sending, sent = Sent#{Sender => Count}, sender = Sender, timer = Timer}.
 
 cancel_timer(#state{phase = idle}) -> ok;
 cancel_timer(#state{timer = Timer}) -> erlang:cancel_timer(Timer, [{info, false}]).

@@ -353,14 +353,26 @@ defmodule BarrelP2P.EctoStoreTest do
   end
 
   test "a statement that hangs does not stop the writes of other keys", %{store: store} do
-    [hung, other] = for key <- 1..2, do: prepare(:update, store, key)
+    [other | hung] = for key <- 0..5, do: prepare(:update, store, key)
     hold_statements()
-    task = Task.async(hung)
-    assert next_statement() == task.pid
+    tasks = share(store, hung)
+    sender = next_statement()
     Application.delete_env(:shop, :network)
-    assert_saved(other.(), store, 2)
-    send(task.pid, :continue)
-    assert_saved(Task.await(task), store, 1)
+    assert_saved(other.(), store, 0)
+    send(sender, :continue)
+    Enum.zip_with(Task.await_many(tasks), 1..5, &assert_saved(&1, store, &2))
+  end
+
+  test "a few callers send their own statements", %{store: store} do
+    writes = for key <- 1..4, do: prepare(:update, store, key)
+    await(fn -> :sys.get_state(store.batcher) == %{} end)
+    hold_statements()
+    tasks = Enum.map(writes, &Task.async/1)
+    senders = for _ <- tasks, do: next_statement()
+    assert Enum.sort(senders) == Enum.sort(for task <- tasks, do: task.pid)
+    Application.delete_env(:shop, :network)
+    for sender <- senders, do: send(sender, :continue)
+    Enum.zip_with(Task.await_many(tasks), 1..4, &assert_saved(&1, store, &2))
   end
 
   test "the write of a process that was killed while it waited is not sent", %{store: store} do
@@ -567,13 +579,15 @@ defmodule BarrelP2P.EctoStoreTest do
     for {:"$gen_call", _from, {lane, _request, _bytes}} <- messages, do: lane
   end
 
-  # Lets the batcher handle a request before those in its mailbox, which ends after them.
+  # Lets the batcher handle four requests before those in its mailbox. They end after those.
   defp take_lane(batcher, lane) do
-    :sys.replace_state(batcher, fn lanes ->
+    add_request = fn _number, lanes ->
       {:noreply, taken} = EctoStore.Batcher.handle_call({lane, nil, 0}, {self(), :tag}, lanes)
       receive do: ({:tag, {:alone, ended}} -> send(self(), ended))
       taken
-    end)
+    end
+
+    :sys.replace_state(batcher, &Enum.reduce(1..4, &1, add_request))
   end
 
   defp await(condition), do: :ok = :barrel_p2p_test_node.await(condition, 30_000)

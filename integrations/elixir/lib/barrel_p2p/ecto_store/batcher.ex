@@ -9,9 +9,9 @@ defmodule BarrelP2P.EctoStore.Batcher do
   #       ^                      |    ^                                           |
   #       +--- nothing waits ----+    +-- as many wait again, or a delay is over -+
   #
-  # A request that finds its lane idle goes at once. The others join the next batch. That also goes when
-  # it is full, or when the last one is overdue, so several can be on their way. No request joins a
-  # statement that has been sent, so a read sees each write that ended before it began.
+  # While a lane has few callers, each request goes at once. Otherwise it joins the next batch. That also
+  # goes when it is full, or when the last one is overdue, so several can be on their way. No request
+  # joins a statement that has been sent, so a read sees each write that ended before it began.
   #
   # Like the limiter, the process of a Repo starts with the first request.
   use GenServer
@@ -30,10 +30,12 @@ defmodule BarrelP2P.EctoStore.Batcher do
   @max_shared_bytes 32 * 1024
   # The longest wait for the statement of other keys, as on a slow disk or a connection that hangs.
   @overdue_ms 20
-  # Like `commit_siblings` and `commit_delay` of PostgreSQL. Without the delay, busy callers form two
-  # halves that take turns, and need twice the statements.
+  # Like `commit_siblings` and `commit_delay` of PostgreSQL. Fewer callers would only take turns.
+  # Without the delay, more would form two halves that do so, and need twice the statements.
   @siblings 5
   @delay_ms 1
+
+  @idle %{phase: :idle, sent: %{}, tag: nil, timer: nil, waiting: [], count: 0, bytes: 0}
 
   @doc """
   Returns the result of a request with `bytes` of parameters, or the error of the limiter. Returns
@@ -69,30 +71,28 @@ defmodule BarrelP2P.EctoStore.Batcher do
     Table.in_turn(table, fn -> hd(module.send_batch(table, kind, [request])) end)
   end
 
-  # The state has each lane that is not idle. Its `tag` marks the messages about its last batch.
-  # `waiting` is the next batch, newest first, with its `count` and its `bytes`.
+  # The state has each lane that is not idle. `sent` has the size of each batch on its way, by its tag.
+  # `tag` and `timer` belong to the last one. `waiting` is the next batch, newest first, with its
+  # `count` and its `bytes`.
   @impl true
   def init(lanes), do: {:ok, lanes}
 
   @impl true
-  def handle_call({id, request, bytes}, from, lanes) when is_map_key(lanes, id) do
-    lane = add_request(Map.fetch!(lanes, id), {from, request}, bytes)
+  def handle_call({id, request, bytes}, from, lanes) do
+    lane = add_request(Map.get(lanes, id, @idle), {from, request}, bytes)
 
-    if lane.bytes >= @batch_bytes or lane.phase == {:gathering, lane.count} do
-      {:noreply, advance(lanes, id, lane)}
-    else
-      {:noreply, Map.put(lanes, id, lane)}
+    cond do
+      count_callers(lane) < @siblings -> {:noreply, start_batch(lanes, id, lane)}
+      due?(lane) -> {:noreply, advance(lanes, id, lane)}
+      true -> {:noreply, Map.put(lanes, id, lane)}
     end
-  end
-
-  def handle_call({id, request, _bytes}, from, lanes) do
-    {:noreply, start_batch(lanes, id, [{from, request}])}
   end
 
   @impl true
   def handle_info({event, id, tag}, lanes) do
     case lanes do
       %{^id => %{tag: ^tag} = lane} -> {:noreply, handle_event(event, lanes, id, lane)}
+      %{^id => lane} -> {:noreply, %{lanes | id => %{lane | sent: Map.delete(lane.sent, tag)}}}
       %{} -> {:noreply, lanes}
     end
   end
@@ -102,29 +102,43 @@ defmodule BarrelP2P.EctoStore.Batcher do
     %{lane | waiting: [entry | lane.waiting], count: lane.count + 1, bytes: bytes}
   end
 
-  defp handle_event(:ended, lanes, id, %{phase: {:sending, sent}, count: count} = lane)
-       when sent + count >= @siblings do
-    Process.cancel_timer(lane.timer)
-    timer = Process.send_after(self(), {:due, id, lane.tag}, @delay_ms)
-    Map.put(lanes, id, %{lane | phase: {:gathering, sent + count}, timer: timer})
+  defp count_callers(%{phase: {:gathering, expected}}), do: expected
+  defp count_callers(lane), do: lane.count + Enum.sum(Map.values(lane.sent))
+
+  defp due?(lane), do: lane.bytes >= @batch_bytes or lane.phase == {:gathering, lane.count}
+
+  # The callers of a batch that has ended are expected to come again.
+  defp handle_event(event, lanes, id, lane) do
+    callers = count_callers(lane)
+
+    if event == :ended and lane.phase == :sending and callers >= @siblings do
+      cancel_timer(lane)
+      timer = Process.send_after(self(), {:due, id, lane.tag}, @delay_ms)
+      Map.put(lanes, id, %{lane | phase: {:gathering, callers}, timer: timer})
+    else
+      advance(lanes, id, lane)
+    end
   end
 
-  defp handle_event(_ended_or_due, lanes, id, lane), do: advance(lanes, id, lane)
+  # Forgets the earlier batches, which may never end.
+  defp advance(lanes, id, lane), do: start_batch(lanes, id, %{lane | sent: %{}})
 
-  defp advance(lanes, id, lane) do
-    Process.cancel_timer(lane.timer)
-    start_batch(lanes, id, Enum.reverse(lane.waiting))
+  defp start_batch(lanes, id, %{waiting: []} = lane) do
+    cancel_timer(lane)
+    Map.delete(lanes, id)
   end
 
-  defp start_batch(lanes, id, []), do: Map.delete(lanes, id)
-
-  defp start_batch(lanes, id, batch) do
+  defp start_batch(lanes, id, lane) do
+    cancel_timer(lane)
     tag = make_ref()
-    start_sender(batch, id, {:ended, id, tag})
+    start_sender(Enum.reverse(lane.waiting), id, {:ended, id, tag})
     timer = Process.send_after(self(), {:due, id, tag}, @overdue_ms)
-    phase = {:sending, length(batch)}
-    Map.put(lanes, id, %{phase: phase, tag: tag, timer: timer, waiting: [], count: 0, bytes: 0})
+    sent = Map.put(lane.sent, tag, lane.count)
+    Map.put(lanes, id, %{@idle | phase: :sending, sent: sent, tag: tag, timer: timer})
   end
+
+  defp cancel_timer(%{phase: :idle}), do: false
+  defp cancel_timer(lane), do: Process.cancel_timer(lane.timer)
 
   defp start_sender([{from, _request}], _id, ended), do: GenServer.reply(from, {:alone, ended})
 
