@@ -11,11 +11,12 @@ defmodule FaultsTest do
     probe_period_ms: 1000,
     suspect_timeout_ms: 1000
   ]
-  @clients_per_node 3
+  # Enough for the keys of a node to share statements.
+  @clients_per_node 12
   @cut_share 0.04
   @requests_per_phase 1500
   # That many carts are in use at a time. Each gets a limited number of requests, which bounds the search.
-  @carts 12
+  @carts 48
   @requests_per_cart 40
 
   test "the model refuses a lost removal, a false conflict and a revived cart" do
