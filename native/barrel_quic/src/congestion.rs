@@ -78,7 +78,13 @@ pub(crate) struct Meter {
     large_losses: AtomicU64,
     /// Nanoseconds, or 0 without a sample; see [`take_shortest_rtt`](Self::take_shortest_rtt).
     shortest_rtt: AtomicU64,
+    /// A round trip has lasted longer than [`PAUSE_RTT`].
+    measured_pause: AtomicBool,
 }
+
+/// No queue is this long, so such a round trip includes a pause of one end. It raises the smoothed
+/// round trip by 2 s, and quinn then paces one window over that time.
+const PAUSE_RTT: Duration = Duration::from_secs(16);
 
 /// A packet of this size is large, although every path must carry it.
 const LARGE: u64 = 1000;
@@ -167,6 +173,11 @@ impl Meter {
     pub(crate) fn take_shortest_rtt(&self) -> Option<Duration> {
         let nanos = self.shortest_rtt.swap(0, Ordering::Relaxed);
         (nanos > 0).then(|| Duration::from_nanos(nanos))
+    }
+
+    /// Whether a round trip since the last call has included a long pause.
+    pub(crate) fn take_measured_pause(&self) -> bool {
+        self.measured_pause.swap(false, Ordering::Relaxed)
     }
 
     /// The round trip of the current route. quinn's `min_rtt` never rises.
@@ -281,6 +292,9 @@ impl MeteredController {
     fn record_rtt(&mut self, now: Instant, sent: Instant, estimate: &RttEstimator) {
         self.rtt_stats.handle_ack(now, sent, estimate.get());
         self.meter.note_rtt(self.rtt_stats.latest);
+        if self.rtt_stats.latest > PAUSE_RTT {
+            self.meter.measured_pause.store(true, Ordering::Relaxed);
+        }
         if let Some(before) = self.smoothed_rtt.replace(estimate.get()) {
             let adjusted = rtt::adjusted_sample(before, estimate.get());
             self.meter.note_rtt(adjusted.max(estimate.min()));

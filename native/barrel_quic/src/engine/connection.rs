@@ -225,10 +225,7 @@ impl Connection {
     /// Forgets the round trip, the congestion window and the datagram size, after a move that quinn
     /// cannot see.
     pub(crate) fn reset_path(&self) {
-        self.update(|state| {
-            state.quic.path_changed(Instant::now());
-            state.search.abandon();
-        });
+        self.update(|state| state.reset_path(Instant::now()));
     }
 
     /// The address by which quinn knows the peer now.

@@ -94,7 +94,7 @@ impl State {
 
     pub(super) fn turn(&mut self, engine: &Engine, now: Instant, runner: Runner) -> Stop {
         let datagrams = self.mail.events.len() as u64;
-        let mut has_written = self.handle_datagrams();
+        let mut has_written = self.handle_datagrams(now);
         for id in self.mail.marked.drain(..) {
             self.pump.mark(id);
         }
@@ -159,7 +159,7 @@ impl State {
     }
 
     /// Returns whether there is something to send.
-    fn handle_datagrams(&mut self) -> bool {
+    fn handle_datagrams(&mut self, now: Instant) -> bool {
         let (mut events, mut uncollected) = (std::mem::take(&mut self.mail.events), 0);
         let mut has_written = false;
         for (event, cost) in events.drain(..) {
@@ -176,7 +176,18 @@ impl State {
             uncollected += cost;
         }
         self.mail.events = events;
+        // quinn cannot drop a sample, and would pace by the length of the pause for a long time.
+        if self.sender.meter.take_measured_pause() && self.is_connected {
+            self.reset_path(now);
+            self.quic.expect_packet();
+        }
         has_written
+    }
+
+    /// Forgets the round trip, the congestion window and the datagram size.
+    pub(super) fn reset_path(&mut self, now: Instant) {
+        self.quic.path_changed(now);
+        self.search.abandon();
     }
 
     fn handle_timeout(&mut self, engine: &Engine, now: Instant) {
