@@ -818,7 +818,7 @@ delete_version(#entity{backend = Backend, key = Key, version = Version} = Entity
     try barrel_p2p_entity_store:delete(Backend, Key, Version) of
         ok -> Entity#entity{confirmed_at = Began}
     catch
-        exit:Cause -> exit({delete_failed, Cause})
+        exit:Cause -> barrel_p2p_entity_store:fail(element(1, Backend), {delete_failed, Cause})
     end.
 
 dump(State, #entity{module = Module}) ->

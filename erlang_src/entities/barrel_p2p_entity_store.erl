@@ -53,7 +53,7 @@
 %% Internal: run in the process of a key, and exit on a failure
 -export([load/2, save/5, delete/2, delete/3, confirm/4]).
 %% Internal
--export([admit/1, for_initial_state/1, unwrap_exit/1, approve_text/2, has_saved_nothing/2]).
+-export([admit/1, for_initial_state/1, unwrap_exit/1, approve_text/2, has_saved_nothing/2, fail/2]).
 
 -export_type([version/0]).
 
@@ -208,7 +208,7 @@ approve_text({Module, _Arg}, {Step, {Code, Text}} = Reason) when
 approve_text(_Backend, Reason) ->
     Reason.
 
-%% A store of this library exports `is_explained/1' for the errors that need no crash report.
+%% @private Exits. A store of this library exports `is_explained/1' for the errors that need no crash report.
 -spec fail(module(), Reason :: term()) -> no_return().
 fail(Module, Reason) ->
     case erlang:function_exported(Module, is_explained, 1) andalso Module:is_explained(Reason) of
