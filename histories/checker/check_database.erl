@@ -86,12 +86,21 @@ verdicts(#history{episodes = Episodes} = History) ->
 %% An entity begins only from a state that the database has had. `check_stores' demands the items of a
 %% refused order, and `check_counters' that a refused increment is not counted.
 judge_refusals(Served, AtChecks) ->
-    Saved = maps:from_keys(AtChecks ++ [Id || {#serving{ids = Ids}, _} <- Served, Id <- Ids], true),
     [
-        verdict({?KIND, refused_but_saved}, not is_map_key(Id, Saved), Began, describe(Pair))
-     || {#serving{effect = append}, #request{id = Id, began = Began} = Request} = Pair <- Served,
+        verdict({?KIND, refused_but_saved}, not is_saved(Pair, Served, AtChecks), Began, describe(Pair))
+     || {#serving{effect = append}, #request{began = Began} = Request} = Pair <- Served,
         is_refused(Request)
     ].
+
+is_saved({_Serving, #request{id = Id}} = Refused, Served, AtChecks) ->
+    Shows = fun({#serving{ids = Ids}, _} = Other) -> lists:member(Id, Ids) andalso not shares_save(Other, Refused) end,
+    lists:member(Id, AtChecks) orelse lists:any(Shows, Served).
+
+%% A later call of a batch gets the unsaved state, and fails with it.
+shares_save({_Serving, #request{result = {ok, _}}}, _Refused) ->
+    false;
+shares_save({#serving{host = Host, ms = Ms}, #request{action = Action}}, {Serving, #request{ended = Ended}}) ->
+    Action =/= cast andalso Host =:= Serving#serving.host andalso Ms =< Ended.
 
 judge_conflicts(Served, History) ->
     [

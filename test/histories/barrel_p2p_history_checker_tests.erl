@@ -215,6 +215,19 @@ a_conflict_has_a_rival_and_saves_nothing_test() ->
     ?assertEqual(["database_entities/refused_but_saved"], judge([Rival, Refused], #{lists => [{?ROW, [2, 1]}]})),
     ?assertEqual(["database_entities/conflict_without_rival"], judge(Refused)).
 
+only_a_failed_call_of_its_batch_may_see_a_refused_update_test() ->
+    Conflict = {error, {save_failed, conflict}},
+    Refused = [request(160, 3, 2, {add, ?ROW}, Conflict), {160, 3, {served, 2, []}}],
+    Judge = fun(At, Host, Result) ->
+        Later = [request(At, Host, 3, {read, ?ROW}, Result), {At, Host, {served, 3, [2]}}],
+        Findings = judge([cut(100, 200), add(150, 1, ?ROW, 1, []), Refused, Later], #{lists => [{?ROW, [1]}]}),
+        lists:member("database_entities/refused_but_saved", Findings)
+    end,
+    ?assertNot(Judge(160, 3, Conflict)),
+    ?assert(Judge(160, 3, {ok, {1, 2}})),
+    ?assert(Judge(160, 1, Conflict)),
+    ?assert(Judge(162, 3, Conflict)).
+
 doctor_names_a_key_in_conflict_only_on_a_node_that_has_had_one_test() ->
     Rival = [cut(100, 200), add(150, 1, ?ROW, 1, [])],
     Refused = [request(160, 3, 2, {add, ?ROW}, {error, {save_failed, conflict}}), {160, 3, {served, 2, []}}],
