@@ -57,7 +57,7 @@ prove: setup toolchain build ## the long runs: order, races, restarts, growth, f
 sim: toolchain ## the gossip core at 10,000 nodes: the acceptance table, 40 minutes of processor time
 	@bash tools/sim.sh --table
 
-bench: setup toolchain build ## 105 minutes: all published figures, beside inet_tcp and inet_tls; OTP=28 for that release
+bench: setup toolchain build ## two hours: all published figures, beside inet_tcp and inet_tls; OTP=28 for that release
 	@bash bench/all.sh $(OTP)
 
 cluster: setup toolchain build ## N=50 small nodes on this machine: joining, registering, memory
