@@ -7,7 +7,7 @@
 
 %% API
 -export([names/0, find/1, publish/2, get/2, put/3, remove/3, reset/1, known/1, learn/2, rivals/1, note_rivals/2]).
--export([route/1, remove_route/2]).
+-export([route/1, remove_route/2, call/3]).
 %% Called by other nodes, also of other versions
 -export([status/1]).
 
@@ -67,6 +67,15 @@ find(Name) ->
 -spec publish(name(), row()) -> ok.
 publish(Name, Row) ->
     barrel_p2p_rows:put(?MODULE, {Name, row}, Row).
+
+%% @doc Calls the reader or the writer of a group, without a timeout.
+-spec call(name(), reader | writer, Request :: term()) -> term() | {error, {not_started, name()}}.
+call(Name, Process, Request) ->
+    try
+        gen_server:call(get(Name, Process), Request, infinity)
+    catch
+        exit:_ -> {error, {not_started, Name}}
+    end.
 
 %% @doc Reads an item.
 -spec get(name(), item()) -> term() | undefined.

@@ -38,11 +38,7 @@ start_link(Name) ->
     barrel_p2p_raft_query:answer() | {error, barrel_p2p_raft:reason()}.
 read(Name, Read) ->
     Deadline = barrel_p2p_raft_client:deadline(),
-    try
-        gen_server:call(barrel_p2p_raft_local:get(Name, reader), {read, Read, Deadline}, infinity)
-    catch
-        exit:_ -> {error, {not_started, Name}}
-    end.
+    barrel_p2p_raft_local:call(Name, reader, {read, Read, Deadline}).
 
 %%%===================================================================
 %%% gen_server

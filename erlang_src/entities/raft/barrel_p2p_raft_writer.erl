@@ -55,11 +55,7 @@ start_link(Name) ->
 %% taken effect. Runs in the caller.
 -spec write(barrel_p2p_raft:name(), command()) -> ok | {error, conflict | barrel_p2p_raft:reason()}.
 write(Name, Command) ->
-    try
-        gen_server:call(barrel_p2p_raft_local:get(Name, writer), {write, Command}, infinity)
-    catch
-        exit:_ -> {error, {not_started, Name}}
-    end.
+    barrel_p2p_raft_local:call(Name, writer, {write, Command}).
 
 %%%===================================================================
 %%% gen_server
