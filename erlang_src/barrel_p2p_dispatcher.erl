@@ -42,8 +42,6 @@
 %% An awaited map may be deleted, or no longer be used by any node. No event reports that.
 -define(RECHECK_MS, 1000).
 
--define(is_map_change(Event), (is_tuple(Event) andalso (element(1, Event) =:= map_put orelse element(1, Event) =:= map_removed))).
-
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, barrel_p2p_gossip}, ?MODULE, [], []).
@@ -276,19 +274,24 @@ handle_events([Event | Events], Changes, State) when element(1, Event) =:= entry
 handle_events(Events, Changes, State) ->
     ok = barrel_p2p_registry:notify_changes(lists:reverse(Changes)),
     case Events of
-        [Change | _] when ?is_map_change(Change) -> handle_events(forward_changes(element(2, Change), Events, State), [], State);
+        [{map_put, Map, _Key, _Value} | _] -> handle_events(forward_changes(Map, Events, State), [], State);
+        [{map_removed, Map, _Key} | _] -> handle_events(forward_changes(Map, Events, State), [], State);
         [Event | Rest] -> handle_events(Rest, [], handle_event(Event, State));
         [] -> State
     end.
 
 %% Consecutive changes of a map reach it in one message. Returns the events after them.
 forward_changes(Map, Events, #state{behind = Behind}) ->
-    {Changes, Rest} = lists:splitwith(fun(Event) -> ?is_map_change(Event) andalso element(2, Event) =:= Map end, Events),
+    {Changes, Rest} = lists:splitwith(fun(Event) -> find_changed_map(Event) =:= Map end, Events),
     case Behind of
         #{Map := _} -> ok;
         #{} -> ok = barrel_p2p_map_inbox:send(Map, Changes)
     end,
     Rest.
+
+find_changed_map({map_put, Map, _Key, _Value}) -> Map;
+find_changed_map({map_removed, Map, _Key}) -> Map;
+find_changed_map(_Event) -> none.
 
 handle_event({broadcast, Body}, State) ->
     barrel_p2p_plumtree:received(Body),
@@ -339,7 +342,7 @@ pass_on(Event, #state{gossip = Gossip} = State) ->
 %% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
 %% changes, until it calls `barrel_p2p_gossip:follow/1' and requests a replay.
 schedule_batch(Events, HasEntries, #state{behind = Behind} = State) ->
-    Changed = lists:usort([element(2, Event) || Event <- Events, ?is_map_change(Event)]),
+    Changed = lists:delete(none, lists:usort(lists:map(fun find_changed_map/1, Events))),
     Maps = lists:filtermap(fun find_unread/1, Changed -- maps:keys(Behind)),
     FarBehind = [Map || {Map, _, Count} <- Maps, Count > ?MAX_MAP_MAILBOX],
     lists:foreach(fun(Map) -> barrel_p2p_map:forward_event({map_behind, Map}) end, FarBehind),

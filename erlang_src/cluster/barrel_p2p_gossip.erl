@@ -22,7 +22,8 @@
 -export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0, refusals/0]).
--export([write/1, request_write/3, request_handle/2, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
+-export([write/1, request_write/3, request_handle/2, run_async/1]).
+-export([announce/1, retry_services/0, follow/1, map_synced/0]).
 -export([check_token/1, end_refusal/0]).
 %% Internal: run in the process
 -export([remove_member/3, join_contacts/1, join_all/2, search_cluster/1]).

@@ -140,7 +140,9 @@ handle_continue(open, State) ->
     {noreply, begin_first_sync(update_life(open, State))}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
-handle_call({Kind, _, _} = Call, From, State) when Kind =:= put; Kind =:= remove; Kind =:= until; Kind =:= with_request ->
+handle_call({Kind, _, _} = Call, From, State) when
+    Kind =:= put; Kind =:= remove; Kind =:= until; Kind =:= with_request
+->
     {noreply, admit_write(Call, From, State)};
 handle_call(await_open, From, #state{openers = Openers} = State) ->
     {noreply, reply_to_openers(State#state{openers = [From | Openers]})};
@@ -233,8 +235,11 @@ begin_first_sync(#state{name = Name, options = Options, first_sync = Last} = Sta
 %% A change before the replay may be older than an edit of an earlier epoch or process.
 apply_changes(Changes, #state{life = Life, table = Table, edits = Edits} = State) ->
     case barrel_p2p_map_life:is_opening(Life) of
-        true -> State;
-        false -> State#state{table = lists:foldl(fun(Change, Acc) -> apply_change(Change, Edits, Acc) end, Table, Changes)}
+        true ->
+            State;
+        false ->
+            Apply = fun(Change, Acc) -> apply_change(Change, Edits, Acc) end,
+            State#state{table = lists:foldl(Apply, Table, Changes)}
     end.
 
 apply_change(Change, Edits, Table) ->
@@ -513,7 +518,8 @@ write(Write, From, #state{id = Map, table = Table, edits = Edits, requested = Re
             gen_server:reply(From, ok),
             State#state{table = Shown, edits = Added};
         _ ->
-            request_write(barrel_p2p_map_life:writes(State#state.life), Write, From, State#state{requested = Requested + 1})
+            Writes = barrel_p2p_map_life:writes(State#state.life),
+            request_write(Writes, Write, From, State#state{requested = Requested + 1})
     end.
 
 request_write({refuse, Reason}, Write, From, State) ->
@@ -525,9 +531,13 @@ request_write(_Writes, {remove, Key, _} = Write, From, #state{id = Map, table = 
     case {barrel_p2p_map_table:encodings(Key, Table), barrel_p2p_map_table:find_unreported(Term, Table)} of
         %% Recall the row first. Removing a key that the gossip node does not know yet leaves no
         %% tombstone, so the value would come back from other nodes.
-        {[], {ok, Value}} -> request(to_recall(Map, Term, Value, in_touch), {write, epoch(State), From, Write, recalled}, State);
-        {[], none} -> request_entry(Key, written, From, Write, State);
-        {Encodings, _} -> write_each(Encodings ++ [canonical], From, Write, ok, State)
+        {[], {ok, Value}} ->
+            Recall = to_recall(Map, Term, Value, in_touch),
+            request(Recall, {write, epoch(State), From, Write, recalled}, State);
+        {[], none} ->
+            request_entry(Key, written, From, Write, State);
+        {Encodings, _} ->
+            write_each(Encodings ++ [canonical], From, Write, ok, State)
     end.
 
 %% Applies a write to the entry with these bytes, which may be another encoding of its key.

@@ -85,7 +85,8 @@ remove_entry(Key, #table{keys = Keys} = Table) ->
             unhide(Key, Table)
     end.
 
-%% @doc Applies a write of this node, which its caller has validated. The table must be {@link is_canonical/1. canonical}.
+%% @doc Applies a write of this node, which its caller has validated.
+%% The table must be {@link is_canonical/1. canonical}.
 -spec apply_write(write(), table()) -> table().
 apply_write({put, Key, Value}, Table) ->
     insert_row(binary_to_term(Key), binary_to_term(Value), unhide(Key, Table));
