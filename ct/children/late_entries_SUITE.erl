@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The first start of a child on two real nodes whose entries reach each other late. Each node
+%%% @doc The first start of a child on real nodes whose entries reach each other late. Each node
 %%% takes itself for the owner, and a counter ({@link test_counter}) must lose no update.
 -module(late_entries_SUITE).
 -tier(slow).
@@ -24,6 +24,7 @@ all() ->
         no_update_is_lost_on_a_slow_line,
         no_update_is_lost_while_gossip_stalls,
         no_update_is_lost_by_a_node_that_has_not_seen_the_running_child,
+        no_update_is_lost_by_a_referee_that_has_not_seen_the_asker_as_a_member,
         a_referee_that_hangs_only_delays_the_start
     ].
 
@@ -49,6 +50,17 @@ no_update_is_lost_by_a_node_that_has_not_seen_the_running_child(Config) ->
     First = start_and_add([A]),
     assert_one_counter(Nodes, First ++ start_and_add([B])).
 
+no_update_is_lost_by_a_referee_that_has_not_seen_the_asker_as_a_member(Config) ->
+    [A, B, C] = start_nodes([a, b, c], Config),
+    join(A, B),
+    ok = cluster:call(B, sys, suspend, [barrel_p2p_gossip]),
+    ok = cluster:call(C, barrel_p2p, join, [A]),
+    cluster:await(C, fun() -> lists:sort(barrel_p2p_voter_roster:working()) =:= [A, B] end, ?WAIT_MS),
+    First = start_and_add([C]),
+    ?assertEqual([A], cluster:call(B, barrel_p2p_directory, members, [])),
+    resume_gossip_later(B),
+    assert_one_counter([B, C], First ++ start_and_add([B])).
+
 a_referee_that_hangs_only_delays_the_start(Config) ->
     [A, B] = start_nodes(Config),
     join(A, B),
@@ -61,9 +73,12 @@ a_referee_that_hangs_only_delays_the_start(Config) ->
 %%%===================================================================
 
 start_nodes(Config) ->
+    start_nodes([a, b], Config).
+
+start_nodes(Names, Config) ->
     Env = [{idle_timeout_ms, 60000}, {suspect_timeout_ms, 30000}],
     Options = #{start_app => true, env => Env},
-    [cluster:start(?config(cluster, Config), Name, Options) || Name <- [a, b]].
+    [cluster:start(?config(cluster, Config), Name, Options) || Name <- Names].
 
 join(A, B) ->
     ok = cluster:call(B, barrel_p2p, join, [A]),
@@ -72,6 +87,9 @@ join(A, B) ->
 
 stall_gossip(Node) ->
     ok = cluster:call(Node, sys, suspend, [barrel_p2p_gossip]),
+    resume_gossip_later(Node).
+
+resume_gossip_later(Node) ->
     {ok, _} = cluster:call(Node, timer, apply_after, [?STALL_MS, sys, resume, [barrel_p2p_gossip]]).
 
 %% Returns the count with which each update was acknowledged.

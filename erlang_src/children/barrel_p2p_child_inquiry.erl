@@ -8,7 +8,8 @@
 %%% The node asks a few <em>referees</em>, which all nodes choose alike. An answer has the tenure of
 %%% its sender, and names the <em>leads</em>: the nodes that have lately asked or had a tenure. These
 %%% are asked too. So of two nodes that claim a slot, at least one asks the other. If the record
-%%% of a lead has reached only the referee, the node waits for it as for an answer.
+%%% of a lead has not arrived, the node waits for it as for an answer. That includes the <em>strangers</em>:
+%%% the nodes that have asked before their record arrived. Any other lead that is no member has failed or left.
 %%%
 %%% <pre>
 %%%   idle ---- a claim ----> asking ---- no answer objects ----> idle (confirmed)
@@ -50,7 +51,9 @@
     phase = idle :: idle | #asking{} | {paused, Until :: integer()},
     rounds = 0 :: non_neg_integer(),
     %% the time of this node itself is when it dropped its tenure
-    leads = #{} :: #{node() => At :: integer()}
+    leads = #{} :: #{node() => At :: integer()},
+    %% a part of the leads
+    strangers = #{} :: #{node() => AskedAt :: integer()}
 }).
 
 -opaque inquiry() :: #inquiry{}.
@@ -107,13 +110,14 @@ ask_remaining(#{now := Now, members := Members} = Env, #inquiry{phase = Asking} 
             {confirmed, cancel(Inquiry)}
     end.
 
-%% A node that this one has known has failed or left, which the referee has not learned yet.
-list_unknown(#asking{leads = Leads, asked = Asked}, #{node := Self, members := Members}, #inquiry{leads = Own}) ->
-    Known = [Self | Members] ++ maps:keys(Own) ++ maps:keys(Asked),
-    [Node || {member, Node} <- Leads, not lists:member(Node, Known)].
+%% A referee may still reach a node that has failed or left.
+list_unknown(#asking{leads = Leads, asked = Asked}, #{node := Self, members := Members} = Env, Inquiry) ->
+    Known = [Self | Members] ++ list_failed(Env, Inquiry) ++ maps:keys(Asked),
+    Reached = [Node || {member, Node} <- Leads] ++ list_strangers(Env, Inquiry),
+    [Node || Node <- Reached, not lists:member(Node, Known)].
 
-choose_patience(#{node := Self, members := Members}, #inquiry{leads = Leads}) ->
-    case maps:keys(Leads) -- [Self | Members] of
+choose_patience(Env, Inquiry) ->
+    case list_failed(Env, Inquiry) of
         [] -> ?PATIENCE_MS;
         _Failed -> ?FAILOVER_PATIENCE_MS
     end.
@@ -158,12 +162,19 @@ patience_ms() ->
 
 %% @doc Records a question, before its {@link answer/3}. Of two nodes that ask, the lower name continues.
 -spec handle_question(Asker :: node(), env(), inquiry()) -> inquiry().
-handle_question(Asker, #{node := Self, now := Now}, #inquiry{phase = #asking{}} = Inquiry) when
+handle_question(Asker, #{node := Self, now := Now} = Env, #inquiry{phase = #asking{}} = Inquiry) when
     Asker < Self
 ->
-    add_leads([Asker], Now, pause(Now, Inquiry));
-handle_question(Asker, #{now := Now}, Inquiry) ->
-    add_leads([Asker], Now, Inquiry).
+    add_asker(Asker, Env, pause(Now, Inquiry));
+handle_question(Asker, Env, Inquiry) ->
+    add_asker(Asker, Env, Inquiry).
+
+add_asker(Asker, #{now := Now, members := Members}, Before) ->
+    #inquiry{strangers = Strangers} = Inquiry = add_leads([Asker], Now, Before),
+    case lists:member(Asker, Members) of
+        true -> Inquiry;
+        false -> Inquiry#inquiry{strangers = Strangers#{Asker => Now}}
+    end.
 
 %% @doc Returns the answer of this node.
 -spec answer(Own :: barrel_p2p_child_tenure:tenure() | undefined, env(), inquiry()) -> answer().
@@ -171,7 +182,8 @@ answer(_Own, _Env, #inquiry{phase = #asking{}}) ->
     busy;
 answer(Own, #{node := Self, now := Now, members := Members} = Env, #inquiry{leads = Leads} = Inquiry) ->
     Nodes = list_leads(Env, Inquiry),
-    Marked = Nodes ++ [{member, Node} || Node <- Nodes, lists:member(Node, Members)],
+    Reached = Members ++ list_strangers(Env, Inquiry),
+    Marked = Nodes ++ [{member, Node} || Node <- Nodes, lists:member(Node, Reached)],
     case Leads of
         #{Self := Dropped} -> {Own, Marked, Now - Dropped};
         _ -> {Own, Marked, infinity}
@@ -200,16 +212,17 @@ is_answer(Term) ->
 
 %% @doc Records nodes that may have a tenure, or know where it went.
 -spec add_leads([node()], Now :: integer(), inquiry()) -> inquiry().
-add_leads(Nodes, Now, #inquiry{leads = Leads} = Inquiry) ->
-    Inquiry#inquiry{leads = maps:merge(Leads, maps:from_keys(Nodes, Now))}.
+add_leads(Nodes, Now, #inquiry{leads = Leads, strangers = Strangers} = Inquiry) ->
+    Inquiry#inquiry{leads = maps:merge(Leads, maps:from_keys(Nodes, Now)), strangers = maps:without(Nodes, Strangers)}.
 
 %% @doc Removes the old leads. Returns when the last of the others expires.
 -spec expire_leads(Now :: integer(), inquiry()) -> {integer() | never, inquiry()}.
-expire_leads(Now, #inquiry{leads = Before} = Inquiry) ->
+expire_leads(Now, #inquiry{leads = Before, strangers = Strangers} = Inquiry) ->
     Leads = maps:filter(fun(_Node, At) -> Now < At + ?LEAD_MS end, Before),
+    Expired = Inquiry#inquiry{leads = Leads, strangers = maps:with(maps:keys(Leads), Strangers)},
     case maps:values(Leads) of
-        [] -> {never, Inquiry#inquiry{leads = Leads}};
-        Times -> {lists:max(Times) + ?LEAD_MS, Inquiry#inquiry{leads = Leads}}
+        [] -> {never, Expired};
+        Times -> {lists:max(Times) + ?LEAD_MS, Expired}
     end.
 
 %% @doc Whether there is neither a claim nor a lead.
@@ -219,3 +232,10 @@ is_idle(#inquiry{phase = Phase, leads = Leads}) ->
 
 list_leads(#{others := Others}, #inquiry{leads = Leads}) ->
     maps:keys(maps:merge(Leads, Others)).
+
+list_failed(#{node := Self, members := Members} = Env, #inquiry{leads = Leads} = Inquiry) ->
+    maps:keys(maps:without([Self | Members] ++ list_strangers(Env, Inquiry), Leads)).
+
+%% One whose record takes longer than an answer may take has failed.
+list_strangers(#{now := Now}, #inquiry{strangers = Strangers}) ->
+    [Node || {Node, AskedAt} <- maps:to_list(Strangers), Now < AskedAt + ?PATIENCE_MS].

@@ -46,6 +46,21 @@ a_lead_whose_record_is_late_is_asked_when_that_arrives_test() ->
     Arrived = (env(2000))#{members := [a, c, late]},
     ?assertMatch({{wait, [{late, ?ROUND}]}, _}, ?INQUIRY:confirm(create, #{}, Arrived, Waiting)).
 
+an_asker_whose_record_is_late_has_not_failed_test() ->
+    Asked = ?INQUIRY:handle_question(late, env(0), ?INQUIRY:new()),
+    ?assertEqual({undefined, [late, {member, late}], infinity}, ?INQUIRY:answer(undefined, env(0), Asked)),
+    {{wait, [{c, ?ROUND}]}, Asking} = confirm(0, Asked),
+    Waiting = ?INQUIRY:handle_answer(c, ?ROUND, {undefined, [], infinity}, env(1), Asking),
+    ?assertMatch([{{wait, []}, _}, {confirmed, _}], [confirm(Now, Waiting) || Now <- [9999, 10000]]),
+    Arrived = (env(2000))#{members := [a, c, late]},
+    ?assertMatch({{wait, [{late, ?ROUND}]}, _}, ?INQUIRY:confirm(create, #{}, Arrived, Waiting)).
+
+such_an_asker_delays_no_failover_when_its_tenure_has_vanished_test() ->
+    Vanished = ?INQUIRY:add_leads([late], 0, ?INQUIRY:handle_question(late, env(0), ?INQUIRY:new())),
+    {{wait, [{c, ?ROUND}]}, Asking} = confirm(0, Vanished),
+    Answer = {undefined, [late, {member, late}], infinity},
+    ?assertMatch({confirmed, _}, confirm(1, ?INQUIRY:handle_answer(c, ?ROUND, Answer, env(1), Asking))).
+
 a_referee_that_still_counts_the_failed_owner_delays_no_failover_test() ->
     Failover = ?INQUIRY:add_leads([failed], 0, ask()),
     Answer = {undefined, [failed, {member, failed}], infinity},
