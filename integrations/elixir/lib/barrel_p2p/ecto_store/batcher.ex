@@ -1,17 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 defmodule BarrelP2P.EctoStore.Batcher do
   @moduledoc false
-  # Group commit: lets the requests of different keys share a statement.
-  #
-  # Each table has a lane for each kind of statement:
-  #
-  #     idle --- a request ---> sending --- has ended, with many callers ---> gathering
-  #       ^                      |    ^                                           |
-  #       +--- nothing waits ----+    +-- as many wait again, or a delay is over -+
-  #
-  # While a lane has few callers, each request goes at once. Otherwise it joins the next batch. That also
-  # goes when it is full, or when the last one is overdue, so several can be on their way. No request
-  # joins a statement that has been sent, so a read sees each write that ended before it began.
+  # Lets the requests of different keys share a statement. Each table has a lane of
+  # `:barrel_p2p_group_commit` for each kind of statement.
   #
   # Like the limiter, the process of a Repo starts with the first request.
   use GenServer
@@ -23,19 +14,8 @@ defmodule BarrelP2P.EctoStore.Batcher do
   @doc "Sends the statements of a batch, and returns a result for each request."
   @callback send_batch(Table.t(), kind :: atom(), requests :: [term(), ...]) :: [term(), ...]
 
-  # A batch ends with the request that reaches this size. The overhead of each also limits their number.
-  @batch_bytes 256 * 1024
-  @request_bytes 256
   # PostgreSQL compresses the states of a statement on one core, so larger ones gain nothing.
   @max_shared_bytes 32 * 1024
-  # The longest wait for the statement of other keys, as on a slow disk or a connection that hangs.
-  @overdue_ms 20
-  # Like `commit_siblings` and `commit_delay` of PostgreSQL. Fewer callers would only take turns.
-  # Without the delay, more would form two halves that do so, and need twice the statements.
-  @siblings 5
-  @delay_ms 1
-
-  @idle %{phase: :idle, sent: %{}, tag: nil, timer: nil, waiting: [], count: 0, bytes: 0}
 
   @doc """
   Returns the result of a request with `bytes` of parameters, or the error of the limiter. Returns
@@ -71,78 +51,27 @@ defmodule BarrelP2P.EctoStore.Batcher do
     Table.in_turn(table, fn -> hd(module.send_batch(table, kind, [request])) end)
   end
 
-  # The state has each lane that is not idle. `sent` has the size of each batch on its way, by its tag.
-  # `tag` and `timer` belong to the last one. `waiting` is the next batch, newest first, with its
-  # `count` and its `bytes`.
   @impl true
   def init(lanes), do: {:ok, lanes}
 
   @impl true
   def handle_call({id, request, bytes}, from, lanes) do
-    lane = add_request(Map.get(lanes, id, @idle), {from, request}, bytes)
-
-    cond do
-      count_callers(lane) < @siblings -> {:noreply, start_batch(lanes, id, lane)}
-      due?(lane) -> {:noreply, advance(lanes, id, lane)}
-      true -> {:noreply, Map.put(lanes, id, lane)}
-    end
+    {batch, lanes} = :barrel_p2p_group_commit.add(id, {from, request}, bytes, lanes)
+    start_sender(batch)
+    {:noreply, lanes}
   end
 
   @impl true
-  def handle_info({event, id, tag}, lanes) do
-    case lanes do
-      %{^id => %{tag: ^tag} = lane} -> {:noreply, handle_event(event, lanes, id, lane)}
-      %{^id => lane} -> {:noreply, %{lanes | id => %{lane | sent: Map.delete(lane.sent, tag)}}}
-      %{} -> {:noreply, lanes}
-    end
+  def handle_info({:barrel_p2p_group_commit, _event} = message, lanes) do
+    {batch, lanes} = :barrel_p2p_group_commit.handle_message(message, lanes)
+    start_sender(batch)
+    {:noreply, lanes}
   end
 
-  defp add_request(lane, entry, bytes) do
-    bytes = lane.bytes + @request_bytes + bytes
-    %{lane | waiting: [entry | lane.waiting], count: lane.count + 1, bytes: bytes}
-  end
+  defp start_sender(:none), do: :ok
+  defp start_sender({_id, [{from, _request}], ended}), do: GenServer.reply(from, {:alone, ended})
 
-  defp count_callers(%{phase: {:gathering, expected}}), do: expected
-  defp count_callers(lane), do: lane.count + Enum.sum(Map.values(lane.sent))
-
-  defp due?(lane), do: lane.bytes >= @batch_bytes or lane.phase == {:gathering, lane.count}
-
-  # The callers of a batch that has ended are expected to come again.
-  defp handle_event(event, lanes, id, lane) do
-    callers = count_callers(lane)
-
-    if event == :ended and lane.phase == :sending and callers >= @siblings do
-      cancel_timer(lane)
-      timer = Process.send_after(self(), {:due, id, lane.tag}, @delay_ms)
-      Map.put(lanes, id, %{lane | phase: {:gathering, callers}, timer: timer})
-    else
-      advance(lanes, id, lane)
-    end
-  end
-
-  # Forgets the earlier batches, which may never end.
-  defp advance(lanes, id, lane), do: start_batch(lanes, id, %{lane | sent: %{}})
-
-  defp start_batch(lanes, id, %{waiting: []} = lane) do
-    cancel_timer(lane)
-    Map.delete(lanes, id)
-  end
-
-  defp start_batch(lanes, id, lane) do
-    cancel_timer(lane)
-    tag = make_ref()
-    start_sender(Enum.reverse(lane.waiting), id, {:ended, id, tag})
-    timer = Process.send_after(self(), {:due, id, tag}, @overdue_ms)
-    sent = Map.put(lane.sent, tag, lane.count)
-    Map.put(lanes, id, %{@idle | phase: :sending, sent: sent, tag: tag, timer: timer})
-  end
-
-  defp cancel_timer(%{phase: :idle}), do: false
-  defp cancel_timer(lane), do: Process.cancel_timer(lane.timer)
-
-  defp start_sender([{from, _request}], _id, ended), do: GenServer.reply(from, {:alone, ended})
-
-  defp start_sender(batch, {table, lane}, ended) do
+  defp start_sender({{table, lane}, batch, ended}) do
     server = self()
 
     spawn_link(fn ->
