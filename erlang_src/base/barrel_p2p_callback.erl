@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Looks for a function in a module of the user. Runs in the caller.
+%%% @doc Finds and calls the functions of a module of the user. Runs in the caller.
 -module(barrel_p2p_callback).
 
 %% API
--export([exists/3, require/1]).
+-export([exists/3, require/1, run/3]).
 
 %% @doc Whether a module exports a function. Loads the module, which a development shell may have unloaded.
 -spec exists(module(), Function :: atom(), arity()) -> boolean().
@@ -21,4 +21,13 @@ require([{Module, Function, Arity} = Callback | Others]) ->
     case exists(Module, Function, Arity) of
         true -> require(Others);
         false -> {error, {missing_callback, Callback}}
+    end.
+
+%% @doc Applies a callback. Like `gen_server', takes a thrown term as its result.
+-spec run(module(), Function :: atom(), Arguments :: list()) -> term().
+run(Module, Function, Arguments) ->
+    try
+        apply(Module, Function, Arguments)
+    catch
+        throw:Result -> Result
     end.

@@ -31,7 +31,7 @@
 -type result() :: {reply, barrel_p2p_entity_caller:result()} | {failed, Reason :: term()} | refused.
 
 -opaque way() ::
-    {direct, pid(), barrel_p2p_entity_latch:latch(), barrel_p2p_entity_server:stamp()}
+    {direct, pid(), barrel_p2p_entity_latch:latch(), barrel_p2p_entity_saver:stamp()}
     | {begun, Monitor :: reference()}
     | {queue, Partition :: pid()}
     | {gate, Runner :: pid(), barrel_p2p_child_slots:slot()}.
@@ -44,7 +44,7 @@
 -spec find_direct(barrel_p2p_entity:name(), key(), request()) -> {ok, way()} | error.
 find_direct(Name, Key, {call, _Pid, _Depth, _Request}) ->
     case barrel_p2p_entity_latch:take(Name, Key) of
-        {ok, Pid, Latch} -> {ok, {direct, Pid, Latch, barrel_p2p_entity_server:stamp()}};
+        {ok, Pid, Latch} -> {ok, {direct, Pid, Latch, barrel_p2p_entity_saver:stamp()}};
         error -> error
     end;
 find_direct(_Name, _Key, _Request) ->

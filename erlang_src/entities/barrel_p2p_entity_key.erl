@@ -43,11 +43,11 @@
 
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type depth() :: barrel_p2p_entity_server:depth().
--type saved() :: barrel_p2p_entity_server:saved().
+-type saved() :: barrel_p2p_entity_saver:saved().
 -type from() :: barrel_p2p_entity_caller:caller().
 -type request() ::
     {call, from(), barrel_p2p_entity_server:arrival(), depth(), term()}
-    | {cast, barrel_p2p_entity_server:stamp(), term()}
+    | {cast, barrel_p2p_entity_saver:stamp(), term()}
     %% a direct call that has failed, or a held one
     | {call, from()}
     | {delete, from() | none} | {load, from()} | {adopt, saved()}.
@@ -92,7 +92,7 @@
     length = 0 :: non_neg_integer(),
     %% the calls of the batch that have run, the last first, and its beginning
     held = [] :: [held()],
-    batch_began = 0 :: barrel_p2p_entity_server:stamp(),
+    batch_began = 0 :: barrel_p2p_entity_saver:stamp(),
     %% the casts that the running deletion has overtaken
     skipped = [] :: [request()],
     deferred = #{} :: #{from() => {barrel_p2p_entity_caller:watch(), At :: integer()}},
@@ -134,7 +134,7 @@ restore({stopped, Requests}, _Spec, Life) -> set_queue(lists:map(fun add_stamp/1
 restore({used, Requests}, Spec, Life) -> restore({running, Requests}, Spec, Life#life{storage = saved});
 restore({_Running, Requests}, Spec, Life) -> keep_running(Spec, restore({stopped, Requests}, Spec, Life)).
 
-add_stamp({cast, Message}) -> {cast, barrel_p2p_entity_server:stamp(), Message};
+add_stamp({cast, Message}) -> {cast, barrel_p2p_entity_saver:stamp(), Message};
 add_stamp(Request) -> Request.
 
 %% A stamp has no meaning on another node.
@@ -281,7 +281,7 @@ step(_Order, _Spec, #life{phase = batch} = Life) ->
 step({serve, Least}, Spec, #life{phase = ready, length = Length} = Life) when Length > 0 ->
     case queue:get(Life#life.queue) of
         {call, _, _, _, _} = Call ->
-            run_call(Call, Least, choose_save(Spec, Life), Life#life{batch_began = barrel_p2p_entity_server:stamp()});
+            run_call(Call, Least, choose_save(Spec, Life), Life#life{batch_began = barrel_p2p_entity_saver:stamp()});
         {cast, Arrived, Message} = Request ->
             command({cast, Least, Arrived, Message}, {busy, Request}, drop_first(Life));
         {delete, _} ->
@@ -518,7 +518,7 @@ find_limit(_Request, _Life) ->
     none.
 
 to_queued(From, {call, Caller, Depth, Message}) ->
-    {call, From, {Caller, barrel_p2p_entity_server:stamp()}, Depth, Message};
+    {call, From, {Caller, barrel_p2p_entity_saver:stamp()}, Depth, Message};
 to_queued(From, Step) when Step =:= load; Step =:= delete ->
     {Step, From};
 to_queued(From, {cast, _} = Cast) ->

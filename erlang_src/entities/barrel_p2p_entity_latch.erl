@@ -37,7 +37,7 @@
 
 -type name() :: barrel_p2p_entity:name().
 -type key() :: barrel_p2p_entity:key().
--type stamp() :: barrel_p2p_entity_server:stamp().
+-type stamp() :: barrel_p2p_entity_saver:stamp().
 
 -opaque latch() :: atomics:atomics_ref().
 

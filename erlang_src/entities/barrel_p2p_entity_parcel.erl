@@ -12,7 +12,7 @@
 
 -type key() :: barrel_p2p_entity:key().
 -type spec() :: barrel_p2p_entity_spec:spec().
--type states() :: #{key() => barrel_p2p_entity_server:saved()}.
+-type states() :: #{key() => barrel_p2p_entity_saver:saved()}.
 -type parcel() :: #{
     origin := barrel_p2p_entity_trials:origin(),
     store := Id :: term(),

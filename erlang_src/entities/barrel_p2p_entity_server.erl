@@ -1,37 +1,35 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The process of one entity. It runs the callbacks and the store, for one request of its
-%%% partition or one direct call at a time.
+%%% @doc The process of one entity. It runs the callbacks, for one request of its partition or one direct
+%%% call at a time, and passes their states to {@link barrel_p2p_entity_saver}.
 %%%
 %%% The state of the `gen_server' is that of the callbacks, so that `sys' shows it. The rest is in the
-%%% process dictionary, where the partition can read the last state of a process that hangs.
+%%% process dictionary, where the partition can read the phase of a process that hangs.
 %%%
 %%% The partition gets `{barrel_p2p_entity_server, Pid, Event}'.
 -module(barrel_p2p_entity_server).
 -behaviour(gen_server).
 
 %% By the partition
--export([start_link/4, start_in_store/3, stamp/0, send/2, interrupt/1]).
+-export([start_link/4, start_in_store/3, send/2, interrupt/1]).
 %% In the caller of the API
 -export([begin_request/2, call_directly/2, delete_after_callback/0]).
 %% Internal
--export([run/2, load/1, delete/1]).
+-export([run/3, load/2, delete/3, notify/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
 
--export_type([command/0, event/0, outcome/0, depth/0, stamp/0, arrival/0, saved/0]).
+-export_type([command/0, event/0, outcome/0, depth/0, arrival/0]).
 
 %% The tag of a reply has the form of `gen'.
 -dialyzer(no_improper_lists).
 
 %% The number of entities that wait for a request, each in a call to the next.
 -type depth() :: non_neg_integer().
-%% Stamps order the events of this node.
--type stamp() :: non_neg_integer().
+-type stamp() :: barrel_p2p_entity_saver:stamp().
 -type arrival() :: {Caller :: pid(), stamp()}.
-%% An encoded dump. `initial': no callback has changed the state since the key was new.
--type saved() :: {initial | changed, binary()} | undefined.
+-type saved() :: barrel_p2p_entity_saver:saved().
 -type caller() :: barrel_p2p_entity_caller:caller().
 -type call() :: {depth(), caller(), arrival(), Request :: term()}.
 -type outcome() :: {reply, term()} | deferred | abandoned | noreply.
@@ -50,18 +48,14 @@
     %% the start has been in a request to another key of its kind for some time
     | start_waits
     | {done, outcome()}
-    %% a call has run, and its state is not saved; the states of the oldest such calls are saved
+    %% a call has run, and its state is not saved
     | {held, outcome()}
-    | {saved, Count :: pos_integer()}
     %% a direct call has returned without a reply
     | {deferred, caller()}
     | {reply, caller(), Reply :: term()}
     | paused
     | recalled
-    %% with `memory': a callback has changed a state that was `initial'
-    | changed
-    %% `initial': an entity has deleted itself because it is new
-    | {deleted, initial | changed}
+    | barrel_p2p_entity_saver:event()
     %% no further callback changes the state
     | {ended, phase(), saved()}.
 -type phase() :: starting | waiting | in_request | {in_direct_call, caller()}.
@@ -71,12 +65,10 @@
     name :: barrel_p2p_entity:name(),
     key :: barrel_p2p_entity:key(),
     module :: module(),
-    backend :: memory | {module(), term()},
-    reads :: confirmed | local,
     partition :: pid(),
     pid :: pid() | undefined,
     %% for direct calls: the slot and the flags of the partition, and the last gate that was found there
-    latch :: barrel_p2p_entity_latch:latch() | undefined,
+    latch :: barrel_p2p_entity_latch:latch(),
     target :: barrel_p2p_child_call:target(),
     flags :: barrel_p2p_child_context:flags() | undefined,
     gate :: barrel_p2p_child_admission:gate() | undefined,
@@ -86,25 +78,10 @@
     traps_exits = false :: boolean(),
     phase = starting :: phase(),
     depth = 0 :: depth(),
-    %% what follows the running callback
-    write = once :: once | repeated | delete,
     %% of the last callback; a command must not cancel it
     timeout = infinity :: timeout(),
     %% `postponed': a callback has run since the timer was started
-    shrink = none :: none | planned | postponed,
-    %% the last state that was saved, its dump, and the store's version of that
-    state = none :: {ok, term()} | none,
-    dump = new :: {saved | unsaved, term()} | new,
-    history = initial :: initial | changed,
-    version :: barrel_p2p_entity_store:version() | undefined,
-    %% the states and dumps after the held calls, the last first, and when the first of those began
-    held = [] :: [{term(), Dump :: term()}],
-    batch_began = 0 :: integer(),
-    %% from the second call of a batch on
-    early_save :: pid() | undefined,
-    %% when the last request arrived, and when the last successful request to the store began
-    requested_at = 0 :: stamp(),
-    confirmed_at = 0 :: stamp()
+    shrink = none :: none | planned | postponed
 }).
 
 %% The name and the key, from `terminate' on.
@@ -114,8 +91,6 @@
 -define(SHRINK_MS, 100).
 -define(SMALL_HEAP_WORDS, 4096).
 -define(START_WAITS_MS, 500).
-%% The finished calls of a batch are saved after this time, also while a further one runs.
--define(BATCH_MS, 50).
 %% The key serves no request while it empties its mailbox.
 -define(MESSAGES_MS, 2000).
 
@@ -126,24 +101,25 @@
 %% @doc Starts the process of a key, and does not wait for it.
 -spec start_link(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), saved(), barrel_p2p_entity_latch:latch()) ->
     pid().
-start_link(#{name := Name, partitions := Size} = Spec, Key, Saved, Latch) ->
-    Target = {{ring, Name, Size}, erlang:phash2(Key, Size)},
-    Entity = (new(Spec, Key))#entity{latch = Latch, target = Target, flags = maps:get(flags, Spec, undefined)},
-    proc_lib:spawn_link(?MODULE, run, [Entity, Saved]).
+start_link(#{name := Name, module := Module, partitions := Size} = Spec, Key, Saved, Latch) ->
+    Entity = #entity{
+        name = Name,
+        key = Key,
+        module = Module,
+        partition = self(),
+        latch = Latch,
+        target = {{ring, Name, Size}, erlang:phash2(Key, Size)},
+        flags = maps:get(flags, Spec, undefined)
+    },
+    Options = (maps:with([module, backend, reads], Spec))#{key => Key, notify => fun ?MODULE:notify/1},
+    proc_lib:spawn_link(?MODULE, run, [Entity, Options, Saved]).
 
 %% @doc Starts a linked process that loads a key from the store or removes it, and then exits with `normal'.
 -spec start_in_store(load | delete, barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key()) -> pid().
-start_in_store(Step, Spec, Key) ->
-    proc_lib:spawn_link(?MODULE, Step, [new(Spec, Key)]).
-
-new(#{name := Name, module := Module, backend := Backend, reads := Reads}, Key) ->
-    #entity{name = Name, key = Key, module = Module, backend = Backend, reads = Reads, partition = self()}.
-
-%% @doc Returns the stamp for a request that has arrived. One request to the store confirms all that were
-%% queued before it.
--spec stamp() -> stamp().
-stamp() ->
-    erlang:unique_integer([positive, monotonic]).
+start_in_store(load, #{backend := Backend}, Key) ->
+    proc_lib:spawn_link(?MODULE, load, [Backend, Key]);
+start_in_store(delete, #{backend := Backend}, Key) ->
+    proc_lib:spawn_link(?MODULE, delete, [Backend, Key, self()]).
 
 %% @doc Sends a command. After `pause' the process handles only `resume' and `stop'.
 -spec send(pid(), command()) -> ok.
@@ -164,22 +140,25 @@ interrupt(Pid) ->
     true = exit(Pid, kill),
     ok.
 
-report_end(Pid, #entity{partition = Partition, phase = Phase} = Entity) ->
-    Partition ! {?MODULE, Pid, {ended, Phase, encode(Entity)}},
-    case Phase of
-        {in_direct_call, Caller} -> barrel_p2p_entity_caller:refer(Caller, Partition);
-        _ -> ok
-    end;
-report_end(_Pid, undefined) ->
-    ok.
+report_end(Pid, Dictionary) ->
+    case proplists:get_value(?MODULE, Dictionary) of
+        #entity{partition = Partition, phase = Phase} ->
+            Partition ! {?MODULE, Pid, {ended, Phase, barrel_p2p_entity_saver:encode(Dictionary)}},
+            maybe_refer_caller(Phase, Partition);
+        undefined ->
+            ok
+    end.
+
+maybe_refer_caller({in_direct_call, Caller}, Partition) -> barrel_p2p_entity_caller:refer(Caller, Partition);
+maybe_refer_caller(_Phase, _Partition) -> ok.
 
 suspend_and_read(Pid) ->
     try
         true = erlang:suspend_process(Pid),
         {dictionary, Dictionary} = process_info(Pid, dictionary),
-        proplists:get_value(?MODULE, Dictionary)
+        Dictionary
     catch
-        error:_HasExited -> undefined
+        error:_HasExited -> []
     end.
 
 %% @doc Returns the depth of a request that the caller is about to send, or `self' if the caller is that entity.
@@ -209,27 +188,34 @@ next_depth(_Name, _Key, #entity{depth = Depth}) -> Depth + 1.
 -spec delete_after_callback() -> ok | starts_or_stops.
 delete_after_callback() ->
     case get(?MODULE) of
-        #entity{phase = Phase} = Entity when Phase =/= starting -> update(Entity#entity{write = delete});
+        #entity{phase = Phase} when Phase =/= starting -> barrel_p2p_entity_saver:delete_next();
         _ -> starts_or_stops
     end.
 
 %% @private
--spec run(#entity{}, saved()) -> no_return().
-run(Entity, Saved) ->
-    {ok, State, Action} = init({Entity, Saved}),
+-spec run(#entity{}, barrel_p2p_entity_saver:options(), saved()) -> no_return().
+run(Entity, Options, Saved) ->
+    {ok, State, Action} = init({Entity, Options, Saved}),
     gen_server:enter_loop(?MODULE, [{hibernate_after, ?HIBERNATE_MS}], State, self(), Action).
 
 %% @private
--spec load(#entity{}) -> ok.
-load(#entity{backend = Backend, key = Key}) ->
+-spec load(barrel_p2p_entity_adapter:backend(), barrel_p2p_entity:key()) -> ok.
+load(Backend, Key) ->
     {_Stored, _Version} = barrel_p2p_entity_store:load(Backend, Key),
     ok.
 
 %% @private
--spec delete(#entity{}) -> ok.
-delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
+-spec delete(barrel_p2p_entity_adapter:backend(), barrel_p2p_entity:key(), Partition :: pid()) -> ok.
+delete(Backend, Key, Partition) ->
     ok = barrel_p2p_entity_store:delete(Backend, Key),
     Partition ! {?MODULE, self(), {deleted, changed}},
+    ok.
+
+%% @private
+-spec notify(event()) -> ok.
+notify(Event) ->
+    #entity{partition = Partition, pid = Pid} = get(?MODULE),
+    Partition ! {?MODULE, Pid, Event},
     ok.
 
 %%%===================================================================
@@ -238,14 +224,14 @@ delete(#entity{backend = Backend, key = Key, partition = Partition}) ->
 
 %% The start also includes `handle_continue' and the messages that `init' has sent to itself. Until
 %% then the state may be a placeholder, and is not saved.
--spec init({#entity{}, saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
-init({#entity{name = Name, key = Key, module = Module} = New, Saved}) ->
+-spec init({#entity{}, barrel_p2p_entity_saver:options(), saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
+init({#entity{name = Name, key = Key, module = Module} = New, Options, Saved}) ->
     Entity = New#entity{pid = self()},
     _ = put('$initial_call', {Module, init, 2}),
     %% the crash report of a linked process shows the label
     _ = put('$process_label', {barrel_p2p_entity, barrel_p2p_redact:term(Name), barrel_p2p_redact:term(Key)}),
     ok = update(Entity),
-    #entity{dump = Given} = Loaded = load(Saved, Entity),
+    Given = barrel_p2p_entity_saver:load(Options, Saved),
     {State, Action} =
         case run_callback(init, [Key, Given]) of
             {ok, First} -> {First, infinity};
@@ -255,23 +241,16 @@ init({#entity{name = Name, key = Key, module = Module} = New, Saved}) ->
         end,
     %% an exit signal would end the process without its state
     TrapsExits = process_flag(trap_exit, true),
-    Initialized = Loaded#entity{alias = alias(), traps_exits = TrapsExits, state = {ok, State}},
-    ok = update(set_timeout(Action, Initialized)),
+    ok = update(set_timeout(Action, Entity#entity{alias = alias(), traps_exits = TrapsExits})),
+    ok = barrel_p2p_entity_saver:note_init(State),
     self() ! {?MODULE, initialized},
     {ok, State, Action}.
-
-load(undefined, #entity{backend = Backend, key = Key} = Entity) ->
-    Began = stamp(),
-    {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
-    Entity#entity{dump = Stored, version = Version, confirmed_at = Began};
-load({History, Bytes}, Entity) ->
-    Entity#entity{dump = {saved, binary_to_term(Bytes)}, history = History}.
 
 %% For callers that have the pid.
 -spec handle_call(term(), gen_server:from(), term()) -> result().
 handle_call(Request, From, State) ->
-    ok = save_batch(),
-    ok = update((get(?MODULE))#entity{requested_at = stamp()}),
+    ok = barrel_p2p_entity_saver:save_batch(),
+    ok = barrel_p2p_entity_saver:begin_call(barrel_p2p_entity_saver:stamp()),
     case run_call(Request, From, State) of
         {{reply, Reply}, Result} ->
             ok = gen_server:reply(From, Reply),
@@ -282,7 +261,7 @@ handle_call(Request, From, State) ->
 
 -spec handle_cast(term(), term()) -> result().
 handle_cast(Request, State) ->
-    ok = save_batch(),
+    ok = barrel_p2p_entity_saver:save_batch(),
     run_and_save(handle_cast, Request, State).
 
 -spec handle_continue(term(), term()) -> result().
@@ -294,14 +273,14 @@ handle_info({?MODULE, direct, {_Depth, Caller, _Arrival, _Request} = Call}, Stat
     case admit_direct_call(get(?MODULE)) of
         {ok, Admitted} ->
             run_direct_call(Call, Admitted, State);
-        _Refused ->
+        refused ->
             ok = barrel_p2p_entity_caller:refuse(Caller, not_run),
             keep(State)
     end;
 handle_info({?MODULE, Request}, State) when element(1, Request) =:= call; element(1, Request) =:= cast ->
     Entity = get(?MODULE),
-    case admit(Entity) of
-        {ok, Admitted} -> handle_command(Request, Admitted, State);
+    case barrel_p2p_entity_saver:admit() of
+        ok -> handle_command(Request, Entity, State);
         %% the partition still has the request
         superseded -> handle_command({stop, shutdown}, Entity, State)
     end;
@@ -324,26 +303,23 @@ handle_info(Message, State) ->
 -spec terminate(term(), term()) -> ok.
 terminate(Reason, State) ->
     #entity{name = Name, key = Key, module = Module} = Entity = get(?MODULE),
-    ok = report_end(self(), Entity),
+    ok = report_end(self(), get()),
     %% the partition may have been killed
     ok = barrel_p2p_entity_latch:remove(Name, Key, self()),
     %% a crash report shows the dictionary, also if `format_status' hides the state
     _ = erase(?MODULE),
+    Last = barrel_p2p_entity_saver:close(State),
     _ = put(?ENDED, {Name, Key}),
     %% these are of a callback that has crashed
     _ = take_replies(),
     case barrel_p2p_callback:exists(Module, terminate, 2) of
-        true -> Module:terminate(barrel_p2p_entity_store:unwrap_exit(Reason), choose_last_state(State, Entity));
+        true -> Module:terminate(barrel_p2p_entity_store:unwrap_exit(Reason), Last);
         false -> ok
     end,
     ok = forward_replies(Entity),
     %% OTP 25.2 never frees an alias with which its process has exited
     _ = unalias(Entity#entity.alias),
     ok.
-
-%% The held calls fail.
-choose_last_state(_Unsaved, #entity{held = [_ | _], state = {ok, Saved}}) -> Saved;
-choose_last_state(State, #entity{}) -> State.
 
 -spec format_status(Status) -> Status when Status :: #{state | message | reason => term(), log => list()}.
 format_status(Status) ->
@@ -384,47 +360,35 @@ add_key(Status) ->
 %%% Commands
 %%%===================================================================
 
-%% The admission of the first call of a batch covers the others.
-admit(#entity{backend = Backend, held = []} = Entity) ->
-    case barrel_p2p_entity_store:admit(Backend) of
-        {ok, Backend} -> {ok, Entity};
-        {ok, Admitted} -> {ok, Entity#entity{backend = Admitted}};
-        superseded -> superseded
-    end;
-admit(Entity) ->
-    {ok, Entity}.
-
 handle_command({call, Save, {Depth, Caller, {Pid, Arrived}, Request}}, Entity, State) ->
     case barrel_p2p_entity_caller:has_given_up(Caller) of
         true ->
             finish_request(abandoned, keep(State));
         false ->
-            ok = update(Entity#entity{phase = in_request, depth = Depth, requested_at = Arrived}),
+            ok = update(Entity#entity{phase = in_request, depth = Depth}),
+            ok = barrel_p2p_entity_saver:begin_call(Arrived),
             run_queued_call(Save, Request, make_from(Pid, Caller, Entity), State)
     end;
 handle_command(save, _Entity, State) ->
-    ok = save_batch(),
+    ok = barrel_p2p_entity_saver:save_batch(),
     keep(State);
 handle_command(recall, #entity{latch = Latch}, State) ->
     ok = barrel_p2p_entity_latch:close(Latch),
     ok = notify(recalled),
     keep(State);
-%% No caller would repeat a cast that has run on an old state. If the confirmation fails, the partition still
-%% has the cast, and runs it after the next load.
+%% If the confirmation fails, the partition still has the cast, and runs it after the next load.
 handle_command({cast, Depth, Arrived, Request}, Entity, State) ->
-    Confirmed = confirm(Entity#entity{requested_at = Arrived}),
-    ok = update(Confirmed#entity{phase = in_request, depth = Depth, write = repeated}),
+    ok = barrel_p2p_entity_saver:begin_cast(Arrived),
+    ok = update(Entity#entity{phase = in_request, depth = Depth}),
     finish_request(noreply, run_cast(Request, State));
 %% `handle_continue' has run, and may also have sent a message to this process.
 handle_command(initialized, _Entity, State) ->
     self() ! {?MODULE, started},
     keep(State);
-handle_command(started, #entity{dump = Given} = Entity, State) ->
-    ok = update(finish_start(State, Entity#entity{phase = waiting})),
-    case Given of
-        new -> notify({started, new});
-        _ -> notify({started, saved})
-    end,
+handle_command(started, Entity, State) ->
+    Given = barrel_p2p_entity_saver:finish_start(State),
+    ok = update(Entity#entity{phase = waiting}),
+    ok = notify({started, Given}),
     keep(State);
 handle_command({after_messages, Command}, Entity, State) ->
     handle_command({after_messages, Command, barrel_p2p_time:deadline(?MESSAGES_MS)}, Entity, State);
@@ -451,12 +415,15 @@ handle_command(pause, #entity{partition = Partition} = Entity, State) ->
     end;
 handle_command(resume, _Entity, State) ->
     keep(State);
-%% `sys:replace_state/2' may have changed the state.
-handle_command({stop, Reason}, #entity{backend = memory}, State) ->
-    stop(Reason, State);
+%% `sys:replace_state/2' may have changed a state in `memory'.
 handle_command({stop, Reason}, Entity, State) ->
-    ok = forward_replies(Entity),
-    {stop, Reason, State}.
+    case barrel_p2p_entity_saver:is_in_memory() of
+        true ->
+            stop(Reason, State);
+        false ->
+            ok = forward_replies(Entity),
+            {stop, Reason, State}
+    end.
 
 %% Another node may write between the confirmation and the save. In the phase `waiting', the partition keeps the cast.
 run_cast(Request, State) ->
@@ -464,9 +431,8 @@ run_cast(Request, State) ->
         handle_cast(Request, State)
     catch
         exit:Exit:Stack ->
-            Entity = get(?MODULE),
-            case barrel_p2p_entity_store:has_saved_nothing(Entity#entity.backend, Exit) of
-                true -> update(Entity#entity{phase = waiting});
+            case barrel_p2p_entity_saver:has_saved_nothing(Exit) of
+                true -> update((get(?MODULE))#entity{phase = waiting});
                 false -> ok
             end,
             erlang:raise(exit, Exit, Stack)
@@ -482,7 +448,8 @@ finish_request(Outcome, Result) ->
     Result.
 
 end_request() ->
-    update((get(?MODULE))#entity{phase = waiting, depth = 0, write = once}).
+    ok = barrel_p2p_entity_saver:end_request(),
+    update((get(?MODULE))#entity{phase = waiting, depth = 0}).
 
 keep(State) ->
     {noreply, State, (get(?MODULE))#entity.timeout}.
@@ -496,11 +463,6 @@ take_replies() ->
     after 0 -> []
     end.
 
-notify(Event) ->
-    #entity{partition = Partition, pid = Pid} = get(?MODULE),
-    Partition ! {?MODULE, Pid, Event},
-    ok.
-
 update(Entity) ->
     _ = put(?MODULE, Entity),
     ok.
@@ -512,14 +474,18 @@ update(Entity) ->
 %% The call meets the same conditions as one that passes the gate and the partition.
 admit_direct_call(#entity{latch = Latch} = Entity) ->
     case barrel_p2p_entity_latch:admits_call(Latch) andalso not awaits_rival(Entity) andalso pass_gate(Entity) of
-        {ok, Passed} -> admit(Passed);
+        {ok, Passed} -> admit_to_store(Passed);
         _ -> refused
     end.
 
-awaits_rival(#entity{backend = memory, history = initial, flags = Flags}) ->
-    barrel_p2p_child_context:access(Flags) =/= open;
-awaits_rival(#entity{}) ->
-    false.
+admit_to_store(Entity) ->
+    case barrel_p2p_entity_saver:admit() of
+        ok -> {ok, Entity};
+        superseded -> refused
+    end.
+
+awaits_rival(#entity{flags = Flags}) ->
+    barrel_p2p_entity_saver:is_initial_in_memory() andalso barrel_p2p_child_context:access(Flags) =/= open.
 
 pass_gate(#entity{gate = undefined, target = {Set, Index}, partition = Partition} = Entity) ->
     case barrel_p2p_child_admission:find(Set, Index) of
@@ -544,7 +510,8 @@ run_direct_call({Depth, Caller, {Pid, Arrived}, Request}, #entity{latch = Latch}
         true ->
             finish_direct_call({error, timeout}, Caller, Latch, keep(State));
         false ->
-            ok = update(Entity#entity{phase = {in_direct_call, Caller}, depth = Depth, requested_at = Arrived}),
+            ok = update(Entity#entity{phase = {in_direct_call, Caller}, depth = Depth}),
+            ok = barrel_p2p_entity_saver:begin_call(Arrived),
             ok = barrel_p2p_entity_latch:mark_begun(Arrived, Latch),
             {Outcome, Result} = run_call(Request, make_from(Pid, Caller, Entity), State),
             ok = end_request(),
@@ -570,53 +537,41 @@ defer_direct_call(Caller, #entity{partition = Partition}, Result) ->
 %%% Batches
 %%%===================================================================
 
-%% The first request of a process has its own save, which a store may treat as that of `init'.
 run_queued_call(Save, Request, From, State) ->
-    case get(?MODULE) of
-        #entity{state = Saved} when Save =:= own; Saved =:= none ->
+    case Save =:= shared andalso barrel_p2p_entity_saver:join_batch() =:= shared of
+        true ->
+            run_in_batch(Request, From, State);
+        false ->
             {Outcome, Result} = run_call(Request, From, State),
-            finish_request(Outcome, Result);
-        #entity{held = []} = Entity ->
-            ok = update(Entity#entity{batch_began = barrel_p2p_time:now_ms()}),
-            run_in_batch(Request, From, State);
-        #entity{early_save = undefined, batch_began = Began} = Entity ->
-            Ms = barrel_p2p_time:time_left(Began + ?BATCH_MS),
-            ok = update(Entity#entity{early_save = barrel_p2p_entity_early_save:start(Ms, fun save_early/0)}),
-            run_in_batch(Request, From, State);
-        #entity{} ->
-            run_in_batch(Request, From, State)
+            finish_request(Outcome, Result)
     end.
 
 run_in_batch(Request, From, State) ->
     try
         {_Outcome, Unsaved} = Returned = parse_call_result(run_callback(handle_call, [Request, From, State])),
-        {Returned, prepare_save(Unsaved, get(?MODULE))}
+        {Returned, prepare_save(Unsaved)}
     of
         {{Outcome, {noreply, Next, Action}}, {ok, Dump}} ->
             hold(Outcome, Next, Dump, Action);
         {{Outcome, Result}, own} ->
-            ok = save_batch(),
+            ok = barrel_p2p_entity_saver:save_batch(),
             finish_request(Outcome, apply_result(Result))
     catch
         Class:Reason:Stack ->
-            ok = save_batch(),
+            ok = barrel_p2p_entity_saver:save_batch(),
             erlang:raise(Class, Reason, Stack)
     end.
 
-%% `dump' runs for each call, so that its crash fails only that call.
-prepare_save({stop, _Reason, _State}, _Entity) -> own;
-prepare_save(_Result, #entity{write = delete}) -> own;
-prepare_save({noreply, State, _Action}, #entity{held = [], state = {ok, State}}) -> own;
-prepare_save({noreply, State, _Action}, #entity{held = [{State, Dump} | _]}) -> {ok, Dump};
-prepare_save({noreply, State, _Action}, Entity) -> {ok, dump(State, Entity)}.
+prepare_save({stop, _Reason, _State}) -> own;
+prepare_save({noreply, State, _Action}) -> barrel_p2p_entity_saver:prepare(State).
 
 hold(Outcome, State, Dump, Action) ->
-    #entity{held = Held, batch_began = Began} = Entity = get(?MODULE),
     ok = notify({held, Outcome}),
-    ok = update(plan_shrink(Action, set_timeout(Action, Entity#entity{held = [{State, Dump} | Held]}))),
+    ok = barrel_p2p_entity_saver:hold(State, Dump),
+    ok = set_action(Action),
     ok = end_request(),
-    case is_continue(Action) orelse barrel_p2p_time:now_ms() - Began >= ?BATCH_MS of
-        true -> ok = save_batch();
+    case is_continue(Action) orelse barrel_p2p_entity_saver:is_batch_due() of
+        true -> ok = barrel_p2p_entity_saver:save_batch();
         false -> ok
     end,
     {noreply, State, Action}.
@@ -624,57 +579,8 @@ hold(Outcome, State, Dump, Action) ->
 is_continue({continue, _}) -> true;
 is_continue(_Action) -> false.
 
-%% Precedes each callback that is not a call of the batch.
-save_batch() ->
-    ok = finish_early_save(get(?MODULE)),
-    save_held(lists:reverse((get(?MODULE))#entity.held)).
-
-%% Runs in the process of the early save, on a copy of the entity.
-save_early() ->
-    #entity{held = Held} = get(?MODULE),
-    ok = save_held(lists:reverse(Held)),
-    #entity{version = Version, confirmed_at = ConfirmedAt} = get(?MODULE),
-    {length(Held), Version, ConfirmedAt}.
-
-finish_early_save(#entity{early_save = undefined}) ->
-    ok;
-finish_early_save(#entity{early_save = Pid, held = Held} = Entity) ->
-    Finished = Entity#entity{early_save = undefined},
-    ok = update(Finished),
-    case barrel_p2p_entity_early_save:finish(Pid) of
-        not_begun ->
-            ok;
-        {ok, {Count, Version, ConfirmedAt}} ->
-            {Later, [{State, Dump} | _]} = lists:split(length(Held) - Count, Held),
-            Saved = Finished#entity{held = Later, state = {ok, State}, dump = {saved, Dump}},
-            update(Saved#entity{version = Version, confirmed_at = ConfirmedAt})
-    end.
-
-%% A state that is too large fails no earlier call.
-save_held([]) ->
-    ok;
-save_held(Oldest) ->
-    #entity{held = Held, write = Write} = Entity = get(?MODULE),
-    {State, Dump} = lists:last(Oldest),
-    Count = length(Oldest),
-    try confirm(write(Dump, Entity#entity{state = {ok, State}, write = once})) of
-        Saved ->
-            ok = update(Saved#entity{held = lists:sublist(Held, length(Held) - Count), write = Write}),
-            notify({saved, Count})
-    catch
-        exit:Exit:Stack when Count > 1 ->
-            case barrel_p2p_entity_store:unwrap_exit(Exit) of
-                {save_failed, too_large} -> lists:foreach(fun save_held/1, halve(Oldest));
-                _ -> erlang:raise(exit, Exit, Stack)
-            end
-    end.
-
-halve(List) ->
-    {First, Second} = lists:split(length(List) div 2, List),
-    [First, Second].
-
 stop_after_batch(Reason, State) ->
-    ok = save_batch(),
+    ok = barrel_p2p_entity_saver:save_batch(),
     {stop, Reason, State}.
 
 %%%===================================================================
@@ -682,7 +588,7 @@ stop_after_batch(Reason, State) ->
 %%%===================================================================
 
 handle_message(Message, State) ->
-    ok = save_batch(),
+    ok = barrel_p2p_entity_saver:save_batch(),
     #entity{name = Name, key = Key, module = Module} = get(?MODULE),
     case barrel_p2p_callback:exists(Module, handle_info, 2) of
         true ->
@@ -714,11 +620,7 @@ run_and_save(Callback, Message, State) ->
     apply_result(parse_result(Callback, run_callback(Callback, [Message, State]))).
 
 run_callback(Callback, Arguments) ->
-    try
-        apply((get(?MODULE))#entity.module, Callback, Arguments)
-    catch
-        throw:Result -> Result
-    end.
+    barrel_p2p_callback:run((get(?MODULE))#entity.module, Callback, Arguments).
 
 parse_result(_Callback, {noreply, State}) ->
     {noreply, State, infinity};
@@ -733,14 +635,17 @@ apply_result({noreply, State, Action}) -> continue(State, Action);
 apply_result({stop, Reason, State}) -> stop(Reason, State).
 
 continue(State, Action) ->
-    case get(?MODULE) of
-        #entity{write = delete} ->
+    case barrel_p2p_entity_saver:is_deleting() of
+        true ->
             stop({shutdown, deleted}, State);
-        Entity ->
-            Saved = confirm(save(State, Entity)),
-            ok = update(plan_shrink(Action, set_timeout(Action, Saved))),
+        false ->
+            ok = barrel_p2p_entity_saver:commit(State),
+            ok = set_action(Action),
             {noreply, State, Action}
     end.
+
+set_action(Action) ->
+    update(plan_shrink(Action, set_timeout(Action, get(?MODULE)))).
 
 plan_shrink(infinity, #entity{shrink = none} = Entity) ->
     _ = erlang:start_timer(?SHRINK_MS, self(), {?MODULE, shrink}),
@@ -762,9 +667,8 @@ shrink(#entity{timeout = Timeout} = Entity, State) ->
     end.
 
 stop(Reason, State) ->
-    Saved = confirm(save(State, get(?MODULE))),
-    ok = update(Saved),
-    ok = forward_replies(Saved),
+    ok = barrel_p2p_entity_saver:commit(State),
+    ok = forward_replies(get(?MODULE)),
     {stop, Reason, State}.
 
 check_action(_Callback, Action, _Result) when Action =:= infinity; Action =:= hibernate -> Action;
@@ -779,79 +683,3 @@ refuse_result(Callback, Result) ->
 set_timeout(Timeout, #entity{timeout = Timeout} = Entity) -> Entity;
 set_timeout(Ms, Entity) when is_integer(Ms) -> Entity#entity{timeout = Ms};
 set_timeout(_Action, Entity) -> Entity#entity{timeout = infinity}.
-
-%%%===================================================================
-%%% The state
-%%%===================================================================
-
-%% A store gets the result of `init' with the first request, which spares a new key one write.
-finish_start(State, #entity{backend = memory} = Entity) ->
-    Entity#entity{state = {ok, State}, dump = {saved, dump(State, Entity)}};
-finish_start(State, #entity{dump = new} = Entity) ->
-    Entity#entity{state = none, dump = {unsaved, dump(State, Entity)}};
-finish_start(State, #entity{state = {ok, State}} = Entity) ->
-    note_conversion(dump(State, Entity), Entity#entity{state = none});
-finish_start(State, Entity) ->
-    Dump = dump(State, Entity),
-    write(Dump, note_conversion(Dump, Entity#entity{state = {ok, State}})).
-
-note_conversion(Dump, #entity{dump = {saved, Dump}} = Entity) -> Entity;
-note_conversion(Dump, Entity) -> Entity#entity{dump = {unsaved, Dump}}.
-
-%% `dump' runs after each change also with `memory'. At a stop, its crash would lose the state.
-save(_State, #entity{phase = starting} = Entity) ->
-    Entity;
-save(_State, #entity{write = delete, history = History} = Entity) ->
-    Deleted = delete_version(Entity),
-    ok = notify({deleted, History}),
-    Deleted#entity{state = none, dump = new, version = undefined};
-save(State, #entity{state = {ok, State}} = Entity) ->
-    Entity;
-save(State, Entity) ->
-    write(dump(State, Entity), Entity#entity{state = {ok, State}}).
-
-%% Another node may have created the key.
-delete_version(#entity{version = undefined} = Entity) ->
-    confirm(Entity);
-delete_version(#entity{backend = Backend, key = Key, version = Version} = Entity) ->
-    Began = stamp(),
-    try barrel_p2p_entity_store:delete(Backend, Key, Version) of
-        ok -> Entity#entity{confirmed_at = Began}
-    catch
-        exit:Cause -> barrel_p2p_entity_store:fail(element(1, Backend), {delete_failed, Cause})
-    end.
-
-dump(State, #entity{module = Module}) ->
-    case barrel_p2p_callback:exists(Module, dump, 1) of
-        true -> run_callback(dump, [State]);
-        false -> State
-    end.
-
-write(Dump, #entity{dump = {saved, Dump}} = Entity) ->
-    Entity;
-write(Dump, #entity{backend = memory, history = initial} = Entity) ->
-    ok = notify(changed),
-    Entity#entity{dump = {saved, Dump}, history = changed};
-write(Dump, #entity{backend = memory} = Entity) ->
-    Entity#entity{dump = {saved, Dump}};
-write(Dump, #entity{backend = Backend, dump = {unsaved, Dump}} = Entity) ->
-    write_to(barrel_p2p_entity_store:for_initial_state(Backend), Dump, Entity);
-write(Dump, #entity{backend = Backend} = Entity) ->
-    write_to(Backend, Dump, Entity).
-
-write_to(Backend, Dump, #entity{key = Key, version = Version, write = Attempts} = Entity) ->
-    Began = stamp(),
-    Next = barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Attempts),
-    Entity#entity{dump = {saved, Dump}, version = Next, confirmed_at = Began}.
-
-%% A reply is linearizable if the store has had its state at some time since the request arrived.
-confirm(#entity{reads = confirmed, requested_at = Arrived, confirmed_at = Last} = Entity) when Arrived > Last ->
-    #entity{backend = Backend, key = Key, dump = Dump, version = Version} = Entity,
-    Began = stamp(),
-    ok = barrel_p2p_entity_store:confirm(Backend, Key, Dump, Version),
-    Entity#entity{confirmed_at = Began};
-confirm(Entity) ->
-    Entity.
-
-encode(#entity{backend = memory, dump = {saved, Dump}, history = History}) -> {History, term_to_binary(Dump)};
-encode(#entity{}) -> undefined.
