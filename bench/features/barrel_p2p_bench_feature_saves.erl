@@ -42,7 +42,7 @@ maybe_start_group(_Nodes, _Store) ->
     ok.
 
 start_ra(Nodes) ->
-    ok = barrel_p2p_bench_libraries:on_each(Nodes, fun() -> {ok, _} = ra:start_in("ra") end),
+    ok = barrel_p2p_bench_libraries:on_each(Nodes, fun() -> {ok, _} = ra:start([{data_dir, "ra"}]) end),
     Servers = [{states, Node} || Node <- Nodes],
     {ok, _, []} = ra:start_cluster(default, states, {module, barrel_p2p_bench_server, #{}}, Servers),
     ok.
