@@ -228,8 +228,8 @@ impl Driver {
         };
         let mut frames = Vec::new();
         let taken = channel.recv(READ_BYTES, READ_FRAMES, |length, reader| {
-            let mut frame = vec![0; length];
-            reader.copy_to(&mut frame);
+            let mut frame = Vec::with_capacity(length);
+            reader.for_each_part(length, |part| frame.extend_from_slice(part));
             frames.push(Bytes::from(frame));
         });
         let more = taken.is_ok() && !frames.is_empty();

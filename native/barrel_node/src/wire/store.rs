@@ -113,6 +113,7 @@ pub(super) fn read_piece(topic: Topic, from: &mut Reader) -> Read<Piece> {
 }
 
 fn write(out: &mut Writer, delta: &Delta) {
+    out.reserve(delta.encoded_len());
     out.raw(&delta.origin.0)
         .varint(delta.inc)
         .varint(delta.from)

@@ -11,6 +11,11 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
+    /// Makes room, so that the frame is not copied while it grows.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.out.reserve(bytes);
+    }
+
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.out.extend_from_slice(bytes);
         self

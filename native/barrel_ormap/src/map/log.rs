@@ -16,6 +16,9 @@ use super::entry::{Entry, LogName};
 /// must be fetched first.
 pub(super) const MAX_RANGES: usize = 1024;
 
+/// From this size on, an entry keeps its hash. That adds at most 3 % to its memory.
+const MIN_KEPT_BYTES: usize = 1024;
+
 /// The bits of a summary's `cloud` that hold how far the cloud reaches beyond the base. They let a
 /// replica that is further ahead see that it lacks nothing. The other bits are a hash.
 const REACH: u64 = u32::MAX as u64;
@@ -63,6 +66,8 @@ pub(super) struct Log {
     /// The sum of the hashes of all live values. Removals are not in it, because
     /// replicas collect them at different times.
     pub(super) audit: u128,
+    /// The hashes of the large live values, so that replacing one does not read it again.
+    pub(super) kept_hashes: BTreeMap<u64, u128>,
     /// The writer still wrote this log when the last of its operations arrived here.
     pub(super) was_current: bool,
 }
@@ -76,12 +81,17 @@ impl Log {
             live: BTreeMap::new(),
             collected: 0,
             audit: 0,
+            kept_hashes: BTreeMap::new(),
             was_current: false,
         }
     }
 
     pub(super) fn link(&mut self, entry: &Arc<Entry>, key: &AuditKey) {
-        self.audit = self.audit.wrapping_add(audit_hash(entry, key));
+        let hash = audit_hash(entry, key);
+        self.audit = self.audit.wrapping_add(hash);
+        if entry.pair.bytes() >= MIN_KEPT_BYTES {
+            self.kept_hashes.insert(entry.seq, hash);
+        }
         let before = self.live.insert(entry.seq, Arc::clone(entry));
         debug_assert!(before.is_none(), "{entry:?} has the same dot as {before:?}");
     }
@@ -89,7 +99,9 @@ impl Log {
     pub(super) fn unlink(&mut self, entry: &Entry, key: &AuditKey) {
         let gone = self.live.remove(&entry.seq);
         debug_assert!(gone.is_some(), "{entry:?} is not there");
-        self.audit = self.audit.wrapping_sub(audit_hash(entry, key));
+        let kept = self.kept_hashes.remove(&entry.seq);
+        let hash = kept.unwrap_or_else(|| audit_hash(entry, key));
+        self.audit = self.audit.wrapping_sub(hash);
     }
 
     /// Marks `(from, to]` as applied. The caller has checked [`Coverage::admits`].
@@ -142,6 +154,11 @@ impl Log {
             audit = audit.wrapping_add(audit_hash(entry, key));
         }
         assert_eq!(audit, self.audit, "{:?}", self.name);
+        assert!(
+            self.kept_hashes
+                .keys()
+                .all(|seq| self.live.contains_key(seq))
+        );
     }
 }
 
@@ -167,4 +184,39 @@ pub(super) fn is_sound(applied: &Coverage, dead: &RangeSet, collected: u64) -> b
         && collected <= applied.top()
         && cloud.iter().all(|(first, _)| beyond(first))
         && dead.iter().all(apart)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{Add, Hlc, NodeId, Pair};
+
+    #[test]
+    fn the_audit_is_that_of_the_live_values_at_any_size() {
+        let key = AuditKey::default();
+        let mut log = Log::new(LogName::new(NodeId([1; 16]), 1));
+        let sizes = [0, 1, MIN_KEPT_BYTES - 2, MIN_KEPT_BYTES - 1, 24 << 10];
+        log.cover(0, sizes.len() as u64);
+        let mut entries = Vec::new();
+        for (seq, size) in (1..).zip(sizes) {
+            let add = Add {
+                seq,
+                hlc: Hlc::from_u64(seq),
+                writer: None,
+                pair: Pair::new(b"k", &vec![7; size]),
+            };
+            let entry = Arc::new(Entry::new(&log.name, add, Vec::new(), Duration::ZERO));
+            log.link(&entry, &key);
+            log.check(&key);
+            entries.push(entry);
+        }
+        assert_eq!(log.kept_hashes.len(), 2);
+        for entry in entries {
+            log.unlink(&entry, &key);
+            log.check(&key);
+        }
+        assert_eq!(log.audit, 0);
+    }
 }
