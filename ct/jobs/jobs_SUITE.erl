@@ -39,6 +39,7 @@ groups() ->
         a_stopping_node_gives_up_all_its_queues_and_its_kill_is_no_death,
         a_job_that_ends_three_vms_is_set_aside,
         a_cut_off_worker_with_a_quorum_begins_no_job,
+        another_voter_confirms_when_the_last_one_hangs,
         a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable,
         a_voter_confirms_no_start_of_a_node_that_it_gives_up_meanwhile,
         a_confirmation_that_arrives_after_its_expiry_is_refused,
@@ -290,6 +291,18 @@ a_cut_off_worker_with_a_quorum_begins_no_job(Config) ->
     await_ring(Config, Nodes),
     await_equal(Config, A, Quorum, []),
     ?assertEqual(Keys, lists:sort([Key || {{waiting, _} = Key, _, _} <- await_journal(Config)])).
+
+another_voter_confirms_when_the_last_one_hangs(Config) ->
+    [A | Voters] = ?config(nodes, Config),
+    start_workers(Config, [A], #{quorum => majority}),
+    await_equal(Config, A, fun is_confirmed/0, true),
+    Last = fun() -> barrel_p2p_rows:get(barrel_p2p_job_quorum, last_voters) end,
+    [Hung] = run(Config, A, Last),
+    ok = run(Config, Hung, fun() -> sys:suspend(barrel_p2p_gossip) end),
+    IsConfirmed = run(Config, A, fun is_confirmed/0),
+    Next = run(Config, A, Last),
+    ok = run(Config, Hung, fun() -> sys:resume(barrel_p2p_gossip) end),
+    ?assertEqual({true, Voters -- [Hung]}, {IsConfirmed, Next}).
 
 %% At the end of a netsplit, calls and syncs work again before the directories agree.
 a_voter_confirms_no_start_of_a_node_that_it_takes_for_unreachable(Config) ->

@@ -12,6 +12,9 @@
 %%% A node ignores the start of an unreachable one. So a voter confirms only a node that it lists as
 %%% reachable both before and after it reports its writes. Before, so that the report has the starts
 %%% that have ignored this node. After, so that it tells the other nodes that this one is alive.
+%%%
+%%% The requests are hedged: the voters that gave the last confirmation are asked first, and the others only if those
+%%% fail or are slow.
 -module(barrel_p2p_job_quorum).
 
 %% API
@@ -25,12 +28,17 @@
 -record(tally, {
     quorum :: barrel_p2p_quorum:quorum(),
     votes :: [barrel_p2p_quorum:vote()],
+    %% the other nodes that have voted, and the number of unfinished exchanges
+    voters = [] :: [node()],
+    open = 0 :: non_neg_integer(),
     reachable = [] :: barrel_p2p_job_deaths:reachable(),
     %% a node that has refused may be about to become a voter
     after_failure = done :: done | again
 }).
 
 -define(CONFIRM_MS, 5000).
+%% Longer than an exchange within a data centre. A voter that hangs delays one confirmation by this time.
+-define(HEDGE_MS, 20).
 
 %% @doc Whether a term is a value of a worker's option `quorum'.
 -spec is_option(term()) -> boolean().
@@ -91,13 +99,29 @@ ask_voters(#tally{quorum = Quorum} = Tally, Deadline) ->
     Ticket = barrel_p2p_quorum:ticket(Quorum),
     Mark = barrel_p2p_map_mark:select(barrel_p2p_reminder_store:map(), barrel_p2p_map_mark:new()),
     Alias = alias(),
-    Ask = fun(Node) -> spawn(fun() -> Alias ! {Alias, exchange(Node, Mark, Ticket, Deadline)} end) end,
-    Pids = lists:map(Ask, barrel_p2p_voter_roster:grantors() -- [node()]),
-    Result = collect(Alias, length(Pids), Deadline, Tally),
+    Ask = fun(Node) -> spawn(fun() -> Alias ! {Alias, Node, exchange(Node, Mark, Ticket, Deadline)} end) end,
+    {Usual, Reserve} = list_voters(),
+    Hedge = min(Deadline, barrel_p2p_time:deadline(?HEDGE_MS)),
+    First = lists:map(Ask, Usual),
+    {Second, Outcome} =
+        case collect(Alias, Hedge, Tally#tally{open = length(Usual)}) of
+            {short, #tally{open = Open} = Partial} ->
+                Pids = lists:map(Ask, Reserve),
+                {Pids, collect(Alias, Deadline, Partial#tally{open = Open + length(Reserve)})};
+            Decided ->
+                {[], Decided}
+        end,
     true = unalias(Alias),
-    lists:foreach(fun(Pid) -> exit(Pid, shutdown) end, Pids),
+    lists:foreach(fun(Pid) -> exit(Pid, shutdown) end, First ++ Second),
     ok = flush(Alias),
-    Result.
+    conclude(Outcome).
+
+list_voters() ->
+    Others = barrel_p2p_voter_roster:grantors() -- [node()],
+    case barrel_p2p_rows:get(?MODULE, last_voters) of
+        undefined -> {[], Others};
+        Last -> lists:partition(fun(Node) -> lists:member(Node, Last) end, Others)
+    end.
 
 %% @doc Like {@link confirm/1}, with the quorum of the local worker of a queue if there is one.
 -spec confirm_for_queue(barrel_p2p_reminder:queue()) -> ok | {error, {unconfirmed, no_quorum}}.
@@ -120,34 +144,47 @@ read_needed(Option) ->
         false -> none
     end.
 
+collect(_Alias, _Deadline, #tally{open = 0} = Tally) ->
+    {short, Tally};
+collect(Alias, Deadline, #tally{quorum = Quorum, open = Open} = Tally) ->
+    receive
+        {Alias, Node, {ok, Vote, Reachable}} ->
+            Counted = add_vote(Node, Vote, Reachable, Tally#tally{open = Open - 1}),
+            case barrel_p2p_quorum:is_reached(Counted#tally.votes, Quorum) of
+                true -> {reached, Counted};
+                false -> collect(Alias, Deadline, Counted)
+            end;
+        {Alias, _Node, outdated} ->
+            outdated;
+        {Alias, _Node, refused} ->
+            collect(Alias, Deadline, Tally#tally{open = Open - 1, after_failure = again});
+        {Alias, _Node, error} ->
+            collect(Alias, Deadline, Tally#tally{open = Open - 1})
+    after barrel_p2p_time:time_left(Deadline) -> {short, Tally}
+    end.
+
+add_vote(Node, Vote, Reachable, #tally{votes = Votes, voters = Voters, reachable = Known} = Tally) ->
+    Tally#tally{votes = lists:usort([Vote | Votes]), voters = [Node | Voters], reachable = Reachable ++ Known}.
+
+conclude({reached, #tally{voters = Voters, reachable = Reachable}}) ->
+    ok = barrel_p2p_rows:put(?MODULE, last_voters, Voters),
+    {done, {ok, lists:usort(Reachable)}};
+conclude(outdated) ->
+    {again, {error, no_quorum}};
+conclude({short, #tally{open = Open}}) when Open > 0 ->
+    {done, {error, no_quorum}};
 %% A new voter can be reachable before this node has its roster entry or its replica of the map.
-collect(_Alias, 0, _Deadline, #tally{quorum = {majority, _Value, _Least}, after_failure = done}) ->
+conclude({short, #tally{quorum = {majority, _Value, _Least}, after_failure = done}}) ->
     case has_spare_voters() of
         true -> {again, {error, no_quorum}};
         false -> {done, {error, no_quorum}}
     end;
-collect(_Alias, 0, _Deadline, #tally{after_failure = Next}) ->
-    {Next, {error, no_quorum}};
-collect(Alias, Open, Deadline, #tally{quorum = Quorum, votes = Votes, reachable = Known} = Tally) ->
-    receive
-        {Alias, {ok, Vote, Reachable}} ->
-            Counted = Tally#tally{votes = lists:usort([Vote | Votes]), reachable = Reachable ++ Known},
-            case barrel_p2p_quorum:is_reached(Counted#tally.votes, Quorum) of
-                true -> {done, {ok, lists:usort(Counted#tally.reachable)}};
-                false -> collect(Alias, Open - 1, Deadline, Counted)
-            end;
-        {Alias, outdated} ->
-            {again, {error, no_quorum}};
-        {Alias, refused} ->
-            collect(Alias, Open - 1, Deadline, Tally#tally{after_failure = again});
-        {Alias, error} ->
-            collect(Alias, Open - 1, Deadline, Tally)
-    after barrel_p2p_time:time_left(Deadline) -> {done, {error, no_quorum}}
-    end.
+conclude({short, #tally{after_failure = Next}}) ->
+    {Next, {error, no_quorum}}.
 
 flush(Alias) ->
     receive
-        {Alias, _} -> flush(Alias)
+        {Alias, _Node, _Result} -> flush(Alias)
     after 0 -> ok
     end.
 
