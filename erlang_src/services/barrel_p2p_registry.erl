@@ -253,7 +253,7 @@ retry_timeout(Retries) when is_integer(Retries), Retries >= 0 ->
 %% reason it skips the processes of a {@link barrel_p2p_lost_holders. lost} node.
 -spec whereis_name(name()) -> pid() | undefined.
 whereis_name(Name) ->
-    choose_reachable(skip_dead_local(read_pids(Name))).
+    choose_reachable(barrel_p2p_service_inbox:read(fun barrel_p2p_services:preferred_pids/1, Name)).
 
 choose_reachable([]) ->
     undefined;
@@ -263,14 +263,6 @@ choose_reachable(Pids) ->
         true -> choose_reachable(lists:delete(Pid, Pids));
         false -> Pid
     end.
-
-skip_dead_local([Pid | Others] = Pids) when node(Pid) =:= node() ->
-    case is_process_alive(Pid) of
-        true -> Pids;
-        false -> Others
-    end;
-skip_dead_local(Pids) ->
-    Pids.
 
 %% @doc Applies `name_conflict' again to the `via' names that this node has kept beside an older holder.
 -spec resolve_conflicts() -> ok.

@@ -27,7 +27,7 @@
 -module(barrel_p2p_services).
 
 %% Reading
--export([pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, own_pids/1, stats/0]).
+-export([pids/1, preferred_pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, own_pids/1, stats/0]).
 -export([own_holder/1, contested_holder/1, has_row/1, find_stamp/2, find_value/2, last_ended_stamp/1]).
 %% Writing
 -export([apply_event/1, insert_own/3, remove_own/1, retry_hidden/0, forget_node/1]).
@@ -79,6 +79,21 @@ find_pids(Name) ->
     %% badarg: no such name, or the application is not running
     try
         ets:lookup_element(?SERVICES, Name, ?OWN) ++ ets:lookup_element(?SERVICES, Name, ?OTHERS)
+    catch
+        error:badarg -> []
+    end.
+
+%% @doc Returns the local process with this name if it is alive, and else those of the other nodes.
+-spec preferred_pids(name()) -> [pid()].
+preferred_pids(Name) ->
+    find(fun find_preferred_pids/1, [], Name).
+
+find_preferred_pids(Name) ->
+    try
+        case lists:filter(fun is_process_alive/1, ets:lookup_element(?SERVICES, Name, ?OWN)) of
+            [] -> ets:lookup_element(?SERVICES, Name, ?OTHERS);
+            Own -> Own
+        end
     catch
         error:badarg -> []
     end.
