@@ -6,7 +6,9 @@ defmodule Bench.Repo do
   @impl true
   def init(_context, options) do
     server = [hostname: "127.0.0.1", port: String.to_integer(System.fetch_env!("PGPORT"))]
-    {:ok, server ++ [username: "bench", database: "postgres", log: false] ++ options}
+    # On a slow machine, the pool would drop requests of the peers' 48 callers.
+    pool = [queue_target: 5000]
+    {:ok, server ++ pool ++ [username: "bench", database: "postgres", log: false] ++ options}
   end
 
   @spec migrate(pos_integer(), module()) :: :ok

@@ -15,6 +15,8 @@
 %%% While a lane has few callers, each request goes at once. Otherwise it joins the next batch. That also goes
 %%% when it is full, or when the last one is overdue, so several can be on their way. No request joins a batch
 %%% that has been sent, so a read sees each write that ended before it began.
+%%%
+%%% The delay begins with the first request that waits, because callers on other nodes need some time to return.
 -module(barrel_p2p_group_commit).
 
 %% API
@@ -59,8 +61,11 @@ add(Id, Request, Bytes, Lanes) ->
     case {count_callers(Lane) < ?SIBLINGS, is_due(Lane)} of
         {true, _} -> start_batch(Id, Lane, Lanes);
         {false, true} -> advance(Id, Lane, Lanes);
-        {false, false} -> {none, Lanes#{Id => Lane}}
+        {false, false} -> {none, Lanes#{Id => maybe_begin_delay(Id, Lane)}}
     end.
+
+maybe_begin_delay(Id, #lane{phase = {gathering, _}, count = 1} = Lane) -> set_timer(?DELAY_MS, Id, Lane);
+maybe_begin_delay(_Id, Lane) -> Lane.
 
 %% @doc Applies the end of a batch, or a timer. Returns the batch that must be sent now.
 -spec handle_message(message(), lanes()) -> {batch() | none, lanes()}.
@@ -72,14 +77,16 @@ handle_message({?MODULE, {Event, Id, Tag}}, Lanes) ->
     end.
 
 %% The callers of a batch that has ended are expected to come again.
-handle_event(Event, Id, #lane{phase = Phase, tag = Tag} = Lane, Lanes) ->
+handle_event(Event, Id, #lane{phase = Phase} = Lane, Lanes) ->
     case {Event, Phase, count_callers(Lane)} of
         {ended, sending, Callers} when Callers >= ?SIBLINGS ->
-            ok = cancel_timer(Lane),
-            {none, Lanes#{Id := Lane#lane{phase = {gathering, Callers}, timer = start_timer(?DELAY_MS, Id, Tag)}}};
+            {none, Lanes#{Id := begin_gathering(Id, Lane#lane{phase = {gathering, Callers}})}};
         _FewOrDue ->
             advance(Id, Lane, Lanes)
     end.
+
+begin_gathering(Id, #lane{waiting = []} = Lane) -> set_timer(?OVERDUE_MS, Id, Lane);
+begin_gathering(Id, Lane) -> set_timer(?DELAY_MS, Id, Lane).
 
 count_callers(#lane{phase = {gathering, Expected}}) -> Expected;
 count_callers(#lane{sent = Sent, count = Count}) -> Count + lists:sum(maps:values(Sent)).
@@ -99,6 +106,10 @@ start_batch(Id, #lane{sent = Sent, waiting = Waiting, count = Count} = Lane, Lan
     Tag = make_ref(),
     Sending = #lane{phase = sending, sent = Sent#{Tag => Count}, tag = Tag, timer = start_timer(?OVERDUE_MS, Id, Tag)},
     {{Id, lists:reverse(Waiting), {?MODULE, {ended, Id, Tag}}}, Lanes#{Id => Sending}}.
+
+set_timer(Ms, Id, #lane{tag = Tag} = Lane) ->
+    ok = cancel_timer(Lane),
+    Lane#lane{timer = start_timer(Ms, Id, Tag)}.
 
 start_timer(Ms, Id, Tag) ->
     erlang:send_after(Ms, self(), {?MODULE, {due, Id, Tag}}).

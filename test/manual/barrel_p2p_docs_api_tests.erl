@@ -12,7 +12,7 @@
 %% Internal modules, of which the API page names only a few functions.
 -define(PARTLY_PUBLIC, [
     barrel_p2p_discovery, barrel_p2p_dist, barrel_p2p_dist_gc, barrel_p2p_endpoint, barrel_p2p_page, barrel_p2p_remote,
-    barrel_p2p_mode, barrel_p2p_redact, barrel_p2p_term, barrel_p2p_test_node, barrel_p2p_text
+    barrel_p2p_group_commit, barrel_p2p_mode, barrel_p2p_redact, barrel_p2p_term, barrel_p2p_test_node, barrel_p2p_text
 ]).
 
 %%%===================================================================

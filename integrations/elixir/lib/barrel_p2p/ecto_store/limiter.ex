@@ -34,6 +34,10 @@ defmodule BarrelP2P.EctoStore.Limiter do
   @doc "Returns the process of a `GenServer` module that has this name."
   @spec find_or_start(module(), atom(), term()) :: pid()
   def find_or_start(module, name, argument) do
+    Process.whereis(name) || start(module, name, argument)
+  end
+
+  defp start(module, name, argument) do
     case GenServer.start(module, argument, name: name) do
       {:ok, server} -> server
       {:error, {:already_started, server}} -> server
