@@ -247,8 +247,13 @@ with_a_majority_a_part_of_a_map_needs_force_start(Config) ->
     cluster:await(B, fun() -> barrel_p2p_map:size(m) > 0 end, ?WAIT_MS),
     %% a restart would wait for these
     StoredVoters = fun() ->
-        {written, #{value := Value}} = barrel_p2p_voter_disk:read(barrel_p2p_map_internal:dir()),
-        [binary_to_atom(Name) || {_Disk, Name} <- barrel_p2p_voter_value:voters(Value)]
+        case barrel_p2p_voter_disk:read(barrel_p2p_map_internal:dir()) of
+            {written, #{value := Value}} ->
+                [binary_to_atom(Name) || {_Disk, Name} <- barrel_p2p_voter_value:voters(Value)];
+            %% the node has replaced the file between the read and the check of its identity
+            {unwritten, _} ->
+                unwritten
+        end
     end,
     cluster:await_equal(B, StoredVoters, [A], ?WAIT_MS),
     cluster:kill(A),

@@ -199,11 +199,16 @@ elect(Node) ->
     {ok, Fence} = cluster:call(Node, barrel_p2p, fence, [office]),
     Fence.
 
+%% A file that its node replaces during the read looks like a copy.
 read_disk(Node) ->
-    cluster:run(Node, fun() ->
-        {written, #{disk := Disk}} = barrel_p2p_voter_disk:read(barrel_p2p_map_internal:dir()),
-        Disk
-    end).
+    Read = fun() ->
+        case barrel_p2p_voter_disk:read(barrel_p2p_map_internal:dir()) of
+            {written, #{disk := Disk}} -> {ok, Disk};
+            {unwritten, _} -> unwritten
+        end
+    end,
+    {ok, Id} = cluster:await(Node, Read, ?WAIT_MS),
+    Id.
 
 voters_file(Config, Machine) ->
     iolist_to_binary(filename:join([majority_nodes:disk(Config, Machine), "maps", "voters"])).
