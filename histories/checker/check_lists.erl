@@ -90,9 +90,8 @@ judge_origins(#episode{read = Ms} = Episode, Requests) ->
 
 %% A cast whose save has failed runs again, on the state from before.
 judge_request(#request{action = cast, result = ok, servings = Servings} = Cast, History) ->
-    #request{id = Id, host = Host, subject = {Kind, _}, began = Began, ended = Ended} = Cast,
+    #request{host = Host, subject = {Kind, _}, began = Began, ended = Ended} = Cast,
     Details = check_history:describe(Cast),
-    IsDoubled = lists:any(fun(#serving{ids = Ids}) -> lists:member(Id, Ids) end, Servings),
     Delivery =
         case check_duty:is_owed(check_stores:need(Kind), Host, Began, Ended + ?CAST_MS, History) of
             true ->
@@ -102,7 +101,7 @@ judge_request(#request{action = cast, result = ok, servings = Servings} = Cast, 
             false ->
                 []
         end,
-    [Delivery, verdict({lists, ran_twice}, not IsDoubled, Began, Details)];
+    [Delivery, verdict({lists, ran_twice}, not is_doubled(Cast), Began, Details)];
 judge_request(#request{began = Began, servings = Servings, result = Result} = Request, _History) ->
     Details = (check_history:describe(Request))#{
         served => [{Ms, Host} || #serving{ms = Ms, host = Host} <- Servings]
@@ -123,8 +122,15 @@ judge_request(#request{began = Began, servings = Servings, result = Result} = Re
                 )
             ];
         {false, [_ | Again], _} ->
-            verdict({lists, ran_twice}, Again =:= [], Began, Details)
+            verdict({lists, ran_twice}, Again =:= [] orelse is_repeated_cast(Request), Began, Details)
     end.
+
+%% The Ecto store repeats a queued cast after a conflict, also if its sender has missed the `ok'.
+is_repeated_cast(#request{action = cast, subject = {database_entities, _}} = Cast) -> not is_doubled(Cast);
+is_repeated_cast(#request{}) -> false.
+
+is_doubled(#request{id = Id, servings = Servings}) ->
+    lists:any(fun(#serving{ids = Ids}) -> lists:member(Id, Ids) end, Servings).
 
 is_unchecked(Ms, #history{episodes = Episodes}) ->
     not lists:any(fun(#episode{read = Read}) -> Read > Ms end, Episodes).

@@ -172,6 +172,17 @@ a_paused_singleton_of_the_previous_release_may_serve_only_what_it_had_got_test()
     ?assertEqual(["singleton/lost_update"], Judge(Released, 99.9, [3, 1])),
     ?assertEqual(["singleton/lost_update"], Judge(Released, 200, [2])).
 
+an_unanswered_cast_runs_again_only_on_a_row_without_its_update_test() ->
+    RanTwice = fun(Request, Ids) ->
+        Servings = [{101.5, 3, {served, 1, []}}, {101.6, 3, {served, 1, Ids}}],
+        Failed = request(101, 1, 1, Request, {error, timeout}),
+        lists:member("lists/ran_twice", judge([cut(100, 200), Failed, Servings]))
+    end,
+    ?assertNot(RanTwice({cast, ?ROW}, [])),
+    ?assert(RanTwice({cast, ?ROW}, [1])),
+    ?assert(RanTwice({add, ?ROW}, [])),
+    ?assert(RanTwice({cast, ?CART}, [])).
+
 a_request_runs_at_most_once_and_not_after_a_refusal_test() ->
     Fail = fun(Reason) -> [cut(100, 200), request(101, 1, 1, {add, ?CART}, {error, Reason})] end,
     Served = fun(Host) -> {101.5, Host, {served, 1, []}} end,
