@@ -111,6 +111,8 @@ upgrade_and_roll_back(Config, Setup) ->
     majority_nodes:await_working(Nodes),
     compat_nodes:await_placement(Nodes),
     lists:foreach(fun(Node) -> launch_workload(Config, Setup, Node) end, Nodes),
+    %% a Raft group refuses requests until all its servers have started once
+    lists:foreach(fun(Node) -> start_clients(Setup, Node) end, Nodes),
     await_work(Setup, launched),
     roll_workload(Config, Setup, compat_nodes:new()),
     roll_workload(Config, Setup, compat_nodes:previous()),
@@ -131,6 +133,7 @@ roll_workload(Config, Setup, Options) ->
         ok = cluster:stop(raft_nodes:name(Name), init_stop),
         Node = start_node(Config, Setup, Name, Options),
         launch_workload(Config, Setup, Node),
+        start_clients(Setup, Node),
         await_work(Setup, {launched, Node})
     end,
     Resign = fun(Node) ->
@@ -159,6 +162,9 @@ production_env(Config, Name) ->
 launch_workload(Config, Setup, Node) ->
     Dir = cluster:dir(?config(cluster, Config)),
     ok = cluster:call(Node, compat_workload, launch, [Dir, stores(Setup), node_names()]).
+
+start_clients(Setup, Node) ->
+    ok = cluster:call(Node, compat_workload, start_clients, [stores(Setup)]).
 
 stores(raft) -> [memory, {map, entity_states}, {raft, shop}];
 stores(_Setup) -> [memory, {map, entity_states}].

@@ -8,7 +8,7 @@
 -module(compat_workload).
 
 %% API: on a node
--export([launch/3, stop_clients/0]).
+-export([launch/3, start_clients/1, stop_clients/0]).
 %% API: the records
 -export([missing_work/3, failures/1, wrong_counts/1, missing_jobs/1]).
 %% Callbacks
@@ -38,6 +38,12 @@ launch(Records, Stores, Servers) ->
     Keys = [{applications, [barrel_p2p]}, {mod, {?MODULE, {Stores, Servers}}}],
     ok = application:load({application, ?MODULE, Keys}),
     application:start(?MODULE, permanent).
+
+%% @doc Adds the clients to the application.
+-spec start_clients([barrel_p2p_entity:store()]) -> ok.
+start_clients(Stores) ->
+    Targets = [singleton, ring, queue | [{entity, name(Store)} || Store <- Stores]],
+    lists:foreach(fun(Target) -> {ok, _} = supervisor:start_child(?MODULE, process_spec({client, Target})) end, Targets).
 
 %% @doc Returns when the clients of this node have recorded their last request.
 -spec stop_clients() -> ok.
@@ -103,9 +109,7 @@ init({Stores, Servers}) ->
     Common = #{module => compat_callbacks, partitions => ?PARTITIONS},
     Groups = [barrel_p2p_raft:child_spec(#{name => Group, servers => Servers}) || {raft, Group} <- Stores],
     Entities = [barrel_p2p_entity:child_spec(Common#{name => name(Store), store => Store}) || Store <- Stores],
-    Targets = [singleton, ring, queue | [{entity, name(Store)} || Store <- Stores]],
-    Clients = [process_spec({client, Target}) || Target <- Targets],
-    {ok, {#{intensity => 0}, Groups ++ [Singleton, Ring, worker_spec()] ++ Entities ++ Clients}}.
+    {ok, {#{intensity => 0}, Groups ++ [Singleton, Ring, worker_spec()] ++ Entities}}.
 
 -spec run_job(Key :: term(), job, Info :: map()) -> ok.
 run_job(Key, job, _Info) ->
