@@ -22,7 +22,8 @@ all() ->
     [
         a_successor_gives_up_a_silent_predecessor,
         a_successor_gives_up_the_pieces_of_a_silent_predecessor,
-        a_predecessor_gives_up_a_silent_successor
+        a_predecessor_gives_up_a_silent_successor,
+        a_ring_rebalances_only_to_a_node_that_answers
     ].
 
 a_successor_gives_up_a_silent_predecessor(Config) ->
@@ -40,6 +41,22 @@ a_predecessor_gives_up_a_silent_successor(Config) ->
     ?assertEqual({8, [B]}, cluster:run(A, fun() -> {call(ring, add), nodes()} end)),
     ok = cluster:signal(B, "CONT"),
     assert_one_child([A, B], 8).
+
+a_ring_rebalances_only_to_a_node_that_answers(Config) ->
+    Options = #{start_app => true, kernel => [{net_ticktime, 600}]},
+    [A, B] = [cluster:start(?config(cluster, Config), Name, Options) || Name <- [a, b]],
+    late_entries_SUITE:join(A, B),
+    Add = fun() -> lists:max([barrel_p2p_shard_children:call(name, Key, add, 5000) || Key <- lists:seq(1, 40)]) end,
+    true = cluster:run(A, fun start_partitions/0),
+    cluster:await_equal(A, fun states/0, lists:duplicate(4, running), ?WAIT_MS),
+    ok = cluster:call(B, sys, suspend, [barrel_p2p_ownership]),
+    true = cluster:run(B, fun start_partitions/0),
+    Staying = fun() -> length([Slot || {Slot, #{wish := stay}} <- barrel_p2p_child_slots:list_runners()]) end,
+    cluster:await_equal(A, Staying, 2, ?WAIT_MS),
+    Highest = cluster:run(A, Add),
+    ok = cluster:call(B, sys, resume, [barrel_p2p_ownership]),
+    _ = [cluster:await_equal(Node, fun states/0, [running, running], ?WAIT_MS) || Node <- [A, B]],
+    ?assertEqual(2 * Highest, cluster:run(A, Add)).
 
 %%%===================================================================
 %%% Helpers
@@ -82,11 +99,18 @@ start_supervisor() ->
     true = unlink(Supervisor),
     Supervisor.
 
+start_partitions() ->
+    Start = {test_counter, start_link, [fun(_, _) -> ok end]},
+    Child = barrel_p2p_shard_children:child_spec(#{ring => name, partitions => 4, start => Start}),
+    {ok, Supervisor} = supervisor:start_link(late_entries_SUITE, Child),
+    unlink(Supervisor).
+
 holders() ->
     barrel_p2p_child_tenure_entries:holders(barrel_p2p_child_slots:slot({ring, name, 1}, 0)).
 
 states() ->
-    [barrel_p2p_child_slot_life:state(Life) || {_, Life} <- barrel_p2p_child_slots:list_lives()] -- [vacant].
+    States = [barrel_p2p_child_slot_life:state(Life) || {_, Life} <- barrel_p2p_child_slots:list_lives()],
+    [State || State <- States, State =/= vacant].
 
 has_request() ->
     {messages, Messages} = process_info(whereis(barrel_p2p_ownership), messages),

@@ -282,6 +282,7 @@ env(Name, #node{entries = Entries, runner = Runner} = Node, #world{now = Now, nu
         can_start => true,
         has_parent => fun() -> true end,
         destination => fun(_Set) -> destination(Name, owner(Name, Node)) end,
+        keeps_share => fun(_Set) -> Node#node.status =:= active end,
         drain => Node#node.drain,
         bytes => bytes(Node, World),
         is_used => Runner =/= undefined andalso map_get(used, Runner),

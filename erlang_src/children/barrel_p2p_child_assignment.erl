@@ -5,7 +5,7 @@
 -module(barrel_p2p_child_assignment).
 
 %% API
--export([owner/2, successor/2, destination/2]).
+-export([owner/2, successor/2, destination/2, keeps_share/1]).
 
 -type set() :: barrel_p2p_child_slots:set().
 
@@ -61,6 +61,11 @@ destination(Set, Index) ->
         {false, false} -> forced;
         {false, true} -> check_successor(Set, Successor)
     end.
+
+%% @doc Whether this node is among those that share a named ring. Only such a ring moves partitions between them.
+-spec keeps_share(set()) -> boolean().
+keeps_share({ring, Name, _Size}) -> lists:member(node(), barrel_p2p_rings:list_nodes(Name));
+keeps_share(_Set) -> false.
 
 is_resized({singleton, _}) ->
     false;

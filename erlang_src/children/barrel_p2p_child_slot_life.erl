@@ -25,6 +25,9 @@
 %%%
 %%% In `vacant' and `given', a {@link barrel_p2p_child_inquiry} confirms that no tenure exists.
 %%%
+%%% A ring also moves partitions between the nodes that stay, after each loss of a member. Their destination may be
+%%% lost too, with a later verdict. So such a move leaves `running' only when the destination has answered a <em>ping</em>.
+%%%
 %%% The state of a tenure that has lost is <em>salvaged</em>: entities send it to the winner. The node
 %%% publishes that from the event that drops the tenure until the salvage has ended. So the winner sees the
 %%% loser without a gap, and its access is `open' only when no state can still arrive. A salvage is no
@@ -102,6 +105,8 @@
     %% whether the singleton or the ring of the slot runs on this node, also without a child
     has_parent := fun(() -> boolean()),
     destination := fun((barrel_p2p_child_slots:set()) -> destination()),
+    %% whether this node keeps a share of the ring, and so need not give up any child
+    keeps_share := fun((barrel_p2p_child_slots:set()) -> boolean()),
     %% identifies the last drain of this node, or `undefined' if it does not drain
     drain := term(),
     %% the size of the state that this node keeps, or 0
@@ -165,6 +170,8 @@
     expected = parked :: parked | given,
     %% the earliest time of the next transfer, and since when transfers have failed
     retry :: {At :: integer(), FailingSince :: integer() | undefined} | undefined,
+    %% in `running'
+    ping :: {sent, node(), barrel_p2p_child_inquiry:round(), RepeatAt :: integer()} | {answered, node()} | undefined,
     %% why the child does not move, and the size of the state that could not follow
     obstacle :: obstacle() | undefined,
     refused :: {Bytes :: non_neg_integer(), Drain :: term(), wish()} | undefined,
@@ -292,6 +299,11 @@ apply_event(restarted, Env, Life) ->
     repeat_requests(Env, cancel_inquiry(Life#life{order = undefined, tick_at = undefined, salvages = 0}));
 apply_event({question, Asker}, Env, #life{inquiry = Inquiry} = Life) ->
     Life#life{inquiry = barrel_p2p_child_inquiry:handle_question(Asker, Env, Inquiry)};
+apply_event({answer, Node, Round, Answer}, #{now := Now}, #life{ping = {sent, Node, Round, _}} = Life) ->
+    case Answer of
+        unknown -> Life#life{ping = {sent, Node, Round, Now + ?TICK_MS}};
+        _ -> Life#life{ping = {answered, Node}}
+    end;
 apply_event({answer, Node, Round, Answer}, Env, #life{inquiry = Inquiry} = Life) ->
     Answered = Life#life{inquiry = barrel_p2p_child_inquiry:handle_answer(Node, Round, Answer, Env, Inquiry)},
     case Life#life.state =:= vacant andalso barrel_p2p_child_inquiry:has_loss(Answer) of
@@ -396,9 +408,9 @@ step(running, Env, #life{runner = #{stateful := Stateful}} = Life) ->
     Updated = update_tenure(#{stateful => Stateful =/= false}, Life),
     Current = maybe_raise_fence(Env, expire_waits(Env, Updated)),
     case plan_move(Env, Current) of
-        stay -> Current#life{obstacle = undefined};
-        {postpone, Obstacle} -> postpone_move(Obstacle, Env, Current);
-        {move, _MaxBytes} -> enter(closing, Env, Current);
+        stay -> Current#life{obstacle = undefined, ping = undefined};
+        {postpone, Obstacle} -> postpone_move(Obstacle, Env, Current#life{ping = undefined});
+        {move, _MaxBytes} -> begin_move(Env, Current);
         abort -> enter(aborting, Env, Current)
     end;
 step(State, Env, Life) when ?IS_MOVING(State) ->
@@ -572,6 +584,23 @@ check_last_size(MaxBytes, #{drain := Drain}, #life{refused = {Bytes, Tried, Wish
     {postpone, too_large};
 check_last_size(MaxBytes, _Env, _Life) ->
     {move, MaxBytes}.
+
+begin_move(#{keeps_share := KeepsShare, destination := Destination} = Env, #life{set = Set} = Life) ->
+    case KeepsShare(Set) andalso Destination(Set) of
+        {node, Node, _MaxBytes} -> await_ping(Node, Env, Life);
+        {no_channel, Node} -> await_ping(Node, Env, Life);
+        _LeavesOrHasNoDestination -> enter(closing, Env, Life)
+    end.
+
+%% A ping is the question of an inquiry, which the previous release answers too.
+await_ping(Node, Env, #life{ping = {answered, Node}} = Life) ->
+    enter(closing, Env, Life);
+await_ping(Node, #{now := Now} = Env, #life{ping = {sent, Node, _Round, RepeatAt}} = Life) when Now < RepeatAt ->
+    postpone_move(no_channel, Env, Life);
+await_ping(Node, #{now := Now} = Env, Life) ->
+    Round = {Now, 1},
+    Ping = {sent, Node, Round, Now + barrel_p2p_child_inquiry:patience_ms()},
+    postpone_move(no_channel, Env, emit({ask, Node, Round}, Life#life{ping = Ping})).
 
 postpone_move({no_channel, Node}, Env, Life) ->
     postpone_move(no_channel, Env, emit({connect, Node}, Life));
@@ -796,7 +825,7 @@ set_access(Access, Life) -> emit({access, Access}, Life#life{access = Access}).
 %%%===================================================================
 
 enter(State, #{now := Now}, Life) ->
-    cancel_inquiry(Life#life{state = State, since = Now, obstacle = undefined}).
+    cancel_inquiry(Life#life{state = State, since = Now, obstacle = undefined, ping = undefined}).
 
 emit(Effect, #life{effects = Effects} = Life) ->
     Life#life{effects = [Effect | Effects]}.

@@ -334,6 +334,7 @@ read_env({_, Index} = Slot, Life, #state{highest = Highest, side = Side} = State
         can_start => barrel_p2p_lifecycle:can_start(),
         has_parent => fun() -> barrel_p2p_child_slots:has_parent(Slot) end,
         destination => fun(Set) -> barrel_p2p_child_assignment:destination(Set, Index) end,
+        keeps_share => fun barrel_p2p_child_assignment:keeps_share/1,
         drain => barrel_p2p_child_pending:current_drain(),
         bytes => barrel_p2p_child_kept_state:bytes(barrel_p2p_child_kept_state:find(Slot)),
         is_used => IsUsed,

@@ -78,6 +78,7 @@ handle(Event, Facts, Life) ->
         can_start => true,
         has_parent => fun() -> true end,
         destination => fun(_Set) -> {node, b, 1000} end,
+        keeps_share => fun(_Set) -> false end,
         drain => undefined,
         bytes => 0,
         is_used => true,
