@@ -25,8 +25,9 @@
 %%%
 %%% In `vacant' and `given', a {@link barrel_p2p_child_inquiry} confirms that no tenure exists.
 %%%
-%%% A ring also moves partitions between the nodes that stay, after each loss of a member. Their destination may be
-%%% lost too, with a later verdict. So such a move leaves `running' only when the destination has answered a <em>ping</em>.
+%%% When a member is lost, a ring also moves partitions between the nodes that stay. The destination
+%%% of such a move may be lost too, and get its verdict later. So the slot sends it a <em>ping</em>,
+%%% and stays in `running' until the answer has arrived.
 %%%
 %%% The state of a tenure that has lost is <em>salvaged</em>: entities send it to the winner. The node
 %%% publishes that from the event that drops the tenure until the salvage has ended. So the winner sees the
@@ -105,7 +106,7 @@
     %% whether the singleton or the ring of the slot runs on this node, also without a child
     has_parent := fun(() -> boolean()),
     destination := fun((barrel_p2p_child_slots:set()) -> destination()),
-    %% whether this node keeps a share of the ring, and so need not give up any child
+    %% whether this node stays in the ring, so that a move only evens out the shares
     keeps_share := fun((barrel_p2p_child_slots:set()) -> boolean()),
     %% identifies the last drain of this node, or `undefined' if it does not drain
     drain := term(),
