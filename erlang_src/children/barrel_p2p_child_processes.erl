@@ -7,7 +7,17 @@
 -module(barrel_p2p_child_processes).
 
 %% API
--export([kill/1, list_started/1, is_part_of_child/1]).
+-export([suspend/2, kill/1, list_started/1, is_part_of_child/1]).
+
+%% @doc Suspends a process, and raises like `erlang:suspend_process/1'. Until it resumes or kills the process, the
+%% caller may use only `Modules' of this library, and this one.
+%%
+%% From OTP 26 on, the first user of a module loads it, and the others wait. The suspended process may be that user.
+-spec suspend(pid(), Modules :: [module()]) -> ok.
+suspend(Pid, Modules) ->
+    lists:foreach(fun(Module) -> {module, _} = code:ensure_loaded(Module) end, Modules),
+    true = erlang:suspend_process(Pid),
+    ok.
 
 %% @doc Kills a process and its linked descendants. A parent goes first, so that it restarts nothing.
 -spec kill(pid()) -> ok.

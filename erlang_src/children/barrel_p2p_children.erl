@@ -264,7 +264,7 @@ check_runner(Index, #runner{pid = Pid, status = Status, start = Elapsed} = Runne
 %% The state of a child that does not work yet is still kept. The runner is suspended so that this stays true.
 kill_if_starting(Pid, Slot) ->
     try
-        true = erlang:suspend_process(Pid),
+        ok = barrel_p2p_child_processes:suspend(Pid, [barrel_p2p_child_slots, barrel_p2p_rows, barrel_p2p_ets]),
         case barrel_p2p_child_slots:get_runner(Slot) of
             #{child := starting} ->
                 ok = barrel_p2p_child_processes:kill(Pid),

@@ -154,7 +154,7 @@ maybe_refer_caller(_Phase, _Partition) -> ok.
 
 suspend_and_read(Pid) ->
     try
-        true = erlang:suspend_process(Pid),
+        ok = barrel_p2p_child_processes:suspend(Pid, [barrel_p2p_entity_saver, barrel_p2p_entity_caller]),
         {dictionary, Dictionary} = process_info(Pid, dictionary),
         Dictionary
     catch

@@ -20,6 +20,7 @@ children_test_() ->
         fun a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server/0,
         fun a_call_that_is_admitted_after_its_timeout_does_not_run/0,
         fun a_child_that_hangs_in_its_start_is_killed/0,
+        fun the_kill_of_a_start_loads_no_module_while_the_runner_is_suspended/0,
         fun a_child_that_hangs_in_its_stop_is_killed_and_logged/0,
         fun a_failing_singleton_gives_up_office_and_tries_again/0,
         fun a_resigned_singleton_is_a_candidate_again/0,
@@ -163,6 +164,22 @@ a_child_that_hangs_in_its_start_is_killed() ->
     ?assertEqual(undefined, barrel_p2p_singleton:whereis(name)),
     ok = gen_server:stop(Singleton),
     ?assertEqual(killed, receive {'DOWN', Monitor, process, _, Reason} -> Reason end).
+
+the_kill_of_a_start_loads_no_module_while_the_runner_is_suspended() ->
+    {Test, IsHealthy} = {self(), switch()},
+    Hang = fun() ->
+        Test ! {hanging, self()},
+        timer:sleep(infinity)
+    end,
+    Hook = fun(Step, _) -> Step =:= init andalso not is_on(IsHealthy) andalso Hang() end,
+    Singleton = start_singleton(Hook, #{start_timeout => 500, backoff => {1, 20}, shutdown => 0}),
+    Child = barrel_p2p_singleton:call(name, pid, ?WAIT_MS),
+    RestartTwice = fun() ->
+        turn_off(IsHealthy),
+        true = exit(Child, kill),
+        [next(hanging), next(hanging)]
+    end,
+    ?assertEqual([], test_suspension:list_unloaded(Singleton, RestartTwice)).
 
 a_child_that_hangs_in_its_stop_is_killed_and_logged() ->
     Test = self(),
@@ -414,6 +431,8 @@ give_away(Exit) ->
     await(fun() -> phase() =:= parked end),
     {Taker, Monitor} = spawn_monitor(timer, sleep, [infinity]),
     {[_Parcel], _Mark} = barrel_p2p_transfer:give([{slot(), Fence}], Taker),
+    %% the monitor of the server may arrive after its reply
+    await(fun() -> lists:member(whereis(barrel_p2p_ownership), element(2, process_info(Taker, monitored_by))) end),
     true = exit(Taker, Exit),
     receive
         {'DOWN', Monitor, process, _, _} -> await(fun() -> phase() =:= maps:get(Exit, #{noconnection => parked}, given) end)

@@ -45,6 +45,7 @@ entities_test_() ->
         fun the_drain_of_a_single_node_lists_no_state_that_a_store_has/0,
         fun a_hanging_start_or_terminate_is_ended/0,
         fun a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key/0,
+        fun a_forced_stop_loads_no_module_while_a_key_is_suspended/0,
         fun a_stop_waits_for_messages_to_self_unless_they_never_end/0,
         fun a_stop_finishes_the_queued_casts/0,
         fun a_reply_follows_the_save_and_only_changes_are_saved/0,
@@ -434,6 +435,15 @@ a_forced_stop_keeps_the_state_and_casts_of_a_hanging_key() ->
     start(#{}),
     ?assertEqual(3, erpc:receive_response(Waiting)),
     ?assertEqual({2, 1, []}, {barrel_p2p_entity:count(name), call(b, get), barrel_p2p_child_losses:list()}).
+
+a_forced_stop_loads_no_module_while_a_key_is_suspended() ->
+    start(#{shutdown => 10}),
+    1 = call(a, add),
+    {parent, Partition} = process_info(barrel_p2p_entity:whereis(name, a), parent),
+    Hanging = request(a, {run, blocker()}),
+    _ = next(blocked),
+    ?assertEqual([], test_suspension:list_unloaded(Partition, fun stop/0)),
+    ?assertExit({exception, {interrupted, _}}, erpc:receive_response(Hanging)).
 
 a_stop_waits_for_messages_to_self_unless_they_never_end() ->
     Step = fun
