@@ -6,7 +6,7 @@
 -module(check_absences).
 
 %% What the side can know
--export([has_ended/2, may_have_departed/1]).
+-export([has_ended/2, may_have_departed/2]).
 %% What it surely knows
 -export([has_evidence/3, has_departed/2, has_left/2, has_seen/2]).
 
@@ -24,9 +24,12 @@
 has_ended({_Last, #life{to = Exit}}, Ms) ->
     Exit =< Ms.
 
--spec may_have_departed(sighting()) -> boolean().
-may_have_departed({Last, Life}) ->
-    check_timeline:is_departing(Life, Last - 1).
+%% @doc A VM that is cut off in one direction may still announce its departure.
+-spec may_have_departed(sighting(), history()) -> boolean().
+may_have_departed({Last, #life{to = Exit} = Life}, History) ->
+    Cuts = check_timeline:find([cut], Last, Last, History),
+    HeardUntil = [min(Healed, Exit) || #fault{direction = one_way, to = Healed} <- Cuts],
+    lists:any(fun(Ms) -> check_timeline:is_departing(Life, Ms - 1) end, [Last | HeardUntil]).
 
 %% @doc Whether these VMs have evidence of the end of another: its host has refused their packets.
 -spec has_evidence(sighting(), [#life{}], history()) -> boolean().

@@ -141,7 +141,7 @@ judge_quorum(Group, History) ->
     end.
 
 judge_half(Group, History) ->
-    case may_propose(Group, History) andalso may_prevail(Group) of
+    case may_propose(Group, History) andalso may_prevail(Group, History) of
         true -> possible;
         false -> none
     end.
@@ -152,13 +152,13 @@ judge_majority(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, His
     check_bounds:has_majority(disks(Lives), disks(list_able(Group, History)), Bounds).
 
 may_consent(Group, History) ->
-    judge_majority(Group, History) =/= none orelse may_prevail(Group).
+    judge_majority(Group, History) =/= none orelse may_prevail(Group, History).
 
 %% Whether the side can be the half with the oldest voter, and have a reason to change the set.
-may_prevail(#group{lives = Lives, view = #view{bounds = Bounds}} = Group) ->
+may_prevail(#group{lives = Lives, view = #view{bounds = Bounds}} = Group, History) ->
     Disks = disks(Lives),
     HasNewcomer = length(Disks) > 1 andalso Disks -- check_bounds:sure(Bounds) =/= [],
-    HasDeparted = lists:any(fun check_absences:may_have_departed/1, sightings(list_missing(Group), Group)),
+    HasDeparted = select_departed(list_missing(Group), Group, History) =/= [],
     Lacked = [Life || {_Last, Life} <- sightings(check_bounds:sure(Bounds) -- Disks, Group)],
     MayDrop = (length(Disks) > 1 orelse HasDeparted) andalso not has_released(Lacked),
     (HasNewcomer orelse MayDrop) andalso
@@ -194,7 +194,7 @@ may_force(#group{lives = Lives, from = Ms, view = #view{bounds = Bounds}} = Grou
     Lacked = check_bounds:sure(Bounds) -- Disks,
     Covers = fun(Some) -> Some =/= [] andalso Lacked -- Some =:= [] end,
     Inherited = list_inherited(Lives, Group),
-    Departed = select(fun check_absences:may_have_departed/1, Missing, Group),
+    Departed = select_departed(Missing, Group, History),
     Running = select(fun(Sighting) -> not check_absences:has_ended(Sighting, Ms) end, Missing, Group),
     IsOneOfTwo = length(Disks) > 1 andalso check_bounds:may_be_one_of_two(Disks, Bounds),
     HasCopy = list_originals(Lives) -- Inherited =/= list_originals(Lives),
@@ -459,7 +459,7 @@ find_wait_start(#group{lives = Lives, from = Ms, formed = Formed}, History) ->
 
 %% Whether an absent node may have departed without a confirmation of its last copy.
 lacks_last_copy(#group{lives = Lives, view = #view{seen = Seen}} = Group, History) ->
-    Departed = select(fun check_absences:may_have_departed/1, maps:keys(Seen) -- disks(Lives), Group),
+    Departed = select_departed(maps:keys(Seen) -- disks(Lives), Group, History),
     Left = select(fun(Sighting) -> check_absences:has_left(Sighting, History) end, Departed, Group),
     Departed -- (Left -- list_missing(Group)) =/= [].
 
@@ -561,7 +561,7 @@ can_be_third(Disk, Ms, #group{lives = Lives, view = #view{seen = Seen}} = Group,
     case Seen of
         #{Disk := {Last, #life{host = Host}} = Sighting} ->
             Witnesses = list_ready(Group) ++ [Life || Life <- Lives, disk(Life) =:= Disk],
-            not check_absences:may_have_departed(Sighting) andalso Ms - Last < ?LISTED_MS andalso
+            not check_absences:may_have_departed(Sighting, History) andalso Ms - Last < ?LISTED_MS andalso
                 lists:any(fun(#life{from = From}) -> From < Last end, Witnesses) andalso
                 not lists:member(Disk, list_inherited(Lives, Group)) andalso
                 not check_timeline:had(?TROUBLES, [Host], min(Last, Group#group.from), Ms, History);
@@ -692,6 +692,9 @@ sightings(Disks, #group{view = #view{seen = Seen}}) ->
 %% Returns those of the disks whose last VM passes a test.
 select(Test, Disks, #group{view = #view{seen = Seen}}) ->
     [Disk || {Disk, Sighting} <- maps:to_list(maps:with(Disks, Seen)), Test(Sighting)].
+
+select_departed(Disks, Group, History) ->
+    select(fun(Sighting) -> check_absences:may_have_departed(Sighting, History) end, Disks, Group).
 
 has_released(Lives) ->
     lists:keymember(released, #life.version, Lives).

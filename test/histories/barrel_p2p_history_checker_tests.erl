@@ -417,6 +417,13 @@ a_node_gives_up_its_vote_at_the_start_of_its_stop_test() ->
     ?assertEqual(possible, quorum(3, [Stops(99), cut(100, 490)])),
     ?assertEqual(["voters/forced_without_cause"], judge([Stops(95), force(101, 3)])).
 
+a_deaf_node_can_give_up_its_vote_test() ->
+    Judge = fun(Verb) ->
+        Cut = [{50, 0, {did, Verb, [3]}}, stop(55, 3), {60, 0, {did, heal, []}}],
+        judge([Cut, kill(100, 2), start(110, 3), force(111, 1)])
+    end,
+    ?assertEqual([[], ["voters/forced_without_cause"]], lists:map(Judge, [deaf, cut])).
+
 a_force_finishes_a_departure_that_a_kill_has_interrupted_test() ->
     Stops = [{50, 3, {did, slow_disk, []}} | [[begin_stop(95, Host), kill(100, Host)] || Host <- [1, 2]]],
     ?assertEqual(certain, quorum(3, Stops)),
