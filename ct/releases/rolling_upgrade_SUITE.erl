@@ -111,7 +111,7 @@ upgrade_and_roll_back(Config, Setup) ->
     majority_nodes:await_working(Nodes),
     compat_nodes:await_placement(Nodes),
     lists:foreach(fun(Node) -> launch_workload(Config, Setup, Node) end, Nodes),
-    %% a Raft group refuses requests until all its servers have started once
+    await_founding(Setup, Nodes),
     lists:foreach(fun(Node) -> start_clients(Setup, Node) end, Nodes),
     await_work(Setup, launched),
     roll_workload(Config, Setup, compat_nodes:new()),
@@ -162,6 +162,10 @@ production_env(Config, Name) ->
 launch_workload(Config, Setup, Node) ->
     Dir = cluster:dir(?config(cluster, Config)),
     ok = cluster:call(Node, compat_workload, launch, [Dir, stores(Setup), node_names()]).
+
+%% A Raft group refuses requests until it is founded.
+await_founding(raft, Nodes) -> lists:foreach(fun(Node) -> raft_nodes:await_voters(Node, ?NAMES) end, Nodes);
+await_founding(_Setup, _Nodes) -> ok.
 
 start_clients(Setup, Node) ->
     ok = cluster:call(Node, compat_workload, start_clients, [stores(Setup)]).
