@@ -43,14 +43,12 @@ a_predecessor_gives_up_a_silent_successor(Config) ->
     assert_one_child([A, B], 8).
 
 a_ring_rebalances_only_to_a_node_that_answers(Config) ->
-    Options = #{start_app => true, kernel => [{net_ticktime, 600}]},
-    [A, B] = [cluster:start(?config(cluster, Config), Name, Options) || Name <- [a, b]],
-    late_entries_SUITE:join(A, B),
+    {A, B} = start_pair(Config),
     Add = fun() -> lists:max([barrel_p2p_shard_children:call(name, Key, add, 5000) || Key <- lists:seq(1, 40)]) end,
-    true = cluster:run(A, fun start_partitions/0),
+    _ = cluster:run(A, fun start_partitions/0),
     cluster:await_equal(A, fun states/0, lists:duplicate(4, running), ?WAIT_MS),
     ok = cluster:call(B, sys, suspend, [barrel_p2p_ownership]),
-    true = cluster:run(B, fun start_partitions/0),
+    _ = cluster:run(B, fun start_partitions/0),
     Staying = fun() -> length([Slot || {Slot, #{wish := stay}} <- barrel_p2p_child_slots:list_runners()]) end,
     cluster:await_equal(A, Staying, 2, ?WAIT_MS),
     Highest = cluster:run(A, Add),
@@ -72,9 +70,7 @@ silence_predecessor(Config, State) ->
 
 %% Returns when B's request for the parked state is in the mailbox of A's suspended server.
 begin_transfer(Config, State) ->
-    Options = #{start_app => true, kernel => [{net_ticktime, 600}]},
-    [A, B] = [cluster:start(?config(cluster, Config), Name, Options) || Name <- [a, b]],
-    late_entries_SUITE:join(A, B),
+    {A, B} = start_pair(Config),
     Supervisor = cluster:run(A, fun start_supervisor/0),
     ok = cluster:run(A, fun() -> call(ring, {set, State}) end),
     cluster:await_equal(B, fun holders/0, [A], ?WAIT_MS),
@@ -83,6 +79,12 @@ begin_transfer(Config, State) ->
     ok = cluster:call(A, sys, suspend, [barrel_p2p_ownership]),
     true = cluster:run(B, fun() -> start_counter(ring) end),
     true = cluster:await(A, fun has_request/0, ?WAIT_MS),
+    {A, B}.
+
+start_pair(Config) ->
+    Options = #{start_app => true, kernel => [{net_ticktime, 600}]},
+    [A, B] = [cluster:start(?config(cluster, Config), Name, Options) || Name <- [a, b]],
+    late_entries_SUITE:join(A, B),
     {A, B}.
 
 assert_one_child(Nodes, Count) ->
@@ -94,16 +96,16 @@ assert_one_child(Nodes, Count) ->
 %% The next functions run on a node.
 
 start_supervisor() ->
-    Child = late_entries_SUITE:child_spec(ring, fun(_, _) -> ok end),
-    {ok, Supervisor} = supervisor:start_link(late_entries_SUITE, Child),
-    true = unlink(Supervisor),
-    Supervisor.
+    supervise(late_entries_SUITE:child_spec(ring, fun(_, _) -> ok end)).
 
 start_partitions() ->
     Start = {test_counter, start_link, [fun(_, _) -> ok end]},
-    Child = barrel_p2p_shard_children:child_spec(#{ring => name, partitions => 4, start => Start}),
+    supervise(barrel_p2p_shard_children:child_spec(#{ring => name, partitions => 4, start => Start})).
+
+supervise(Child) ->
     {ok, Supervisor} = supervisor:start_link(late_entries_SUITE, Child),
-    unlink(Supervisor).
+    true = unlink(Supervisor),
+    Supervisor.
 
 holders() ->
     barrel_p2p_child_tenure_entries:holders(barrel_p2p_child_slots:slot({ring, name, 1}, 0)).
