@@ -56,15 +56,15 @@ copy_library() {
     cp -RL "$1/ebin" "$1/priv" "$work/$2/barrel_p2p"
 }
 
-# compile_ecto_store LIBRARY NAME
+# compile_ecto_store LIBRARY NAME: apart from the library, because the code path of a node decides its timing.
 compile_ecto_store() {
     local sources=integrations/elixir/lib/barrel_p2p checkout
     checkout=$(dirname -- "$(realpath -- "$1/priv")")
     if [ ! -d "$checkout/$sources" ]; then
         checkout=$(bash "$root/tools/release_build.sh")/../../..
     fi
-    mkdir -p "$work/$2/ecto_store/ebin"
-    elixirc -pa "$1/ebin" -pa "$work/ebin" -o "$work/$2/ecto_store/ebin" "$root/histories/shop/shop_repo.ex" \
+    mkdir -p "$work/$2_ecto/store/ebin"
+    elixirc -pa "$1/ebin" -pa "$work/ebin" -o "$work/$2_ecto/store/ebin" "$root/histories/shop/shop_repo.ex" \
         "$checkout/$sources"/ecto_store.ex $(find "$checkout/$sources/ecto_store" -name '*.ex' ! -name migration.ex)
 }
 

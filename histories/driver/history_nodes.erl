@@ -34,7 +34,7 @@ start(World, Host, #{name := Name, version := Version, lacks := Lacks, pace := P
     #{features := Features} = Plan,
     Build = choose_build(Version, Plan),
     Library = library(Build),
-    Libraries = {"ERL_LIBS", lists:join(":", [Library | list_dependencies(Features)])},
+    Libraries = {"ERL_LIBS", lists:join(":", [Library | list_dependencies(Features, Build)])},
     Paths = [{Variable, history_machines:path(Host, File)} || {Variable, File} <- files(Lacks)],
     OfFeatures = [Setting || Feature <- Features, Setting <- settings(Feature, Features, Build)],
     Settings = [{mode, production} | port(Lacks)] ++ OfFeatures,
@@ -78,8 +78,9 @@ choose_build(_Version, #{build := Build}) -> Build.
 library(Build) ->
     history_machines:code_path(atom_to_list(Build)).
 
-list_dependencies(Features) ->
-    Names = ["ra" | ["elixir" || database_entities <- Features]],
+list_dependencies(Features, Build) ->
+    OfDatabase = ["elixir", lists:concat([Build, "_ecto"])],
+    Names = ["ra" | [Name || database_entities <- Features, Name <- OfDatabase]],
     lists:map(fun history_machines:code_path/1, Names).
 
 files(nothing) -> files(token) ++ files(dir);
