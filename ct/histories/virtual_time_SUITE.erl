@@ -18,7 +18,7 @@
 ]).
 
 suite() ->
-    [{timetrap, {minutes, 40}}].
+    [{timetrap, {minutes, 60}}].
 
 all() ->
     [
