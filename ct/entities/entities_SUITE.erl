@@ -333,6 +333,8 @@ heal_with_suspended_loser(Config) ->
     start(Config, A, #{partitions => 1}),
     _ = run(Config, A, fun() -> [call(Key, {set, 7}) || Key <- [untouched, read, changed]] end),
     start(Config, B, #{partitions => 1}),
+    %% at the heal, the drained node would give its partition to a node that it takes for vacant
+    await_equal(Config, B, fun() -> barrel_p2p_child_tenure_entries:holders(only_slot()) end, [A]),
     cut_off_first(Config),
     ?assertEqual([0, 1], run(Config, B, fun() -> [call(read, get), call(changed, add)] end)),
     Loser = run(Config, A, fun() ->
@@ -341,10 +343,7 @@ heal_with_suspended_loser(Config) ->
     end),
     ok = run(Config, A, fun() -> sys:suspend(Loser) end),
     heal(Config),
-    ReadState = fun() ->
-        Slot = barrel_p2p_child_slots:slot({ring, name(), 1}, 0),
-        barrel_p2p_child_slot_life:state(barrel_p2p_child_slots:get_life(Slot))
-    end,
+    ReadState = fun() -> barrel_p2p_child_slot_life:state(barrel_p2p_child_slots:get_life(only_slot())) end,
     await_equal(Config, A, ReadState, lost),
     Loser.
 
@@ -367,6 +366,8 @@ stop_players(Config, Node, Players) ->
 stop() -> [gen_server:stop(Name) || Name <- registered(), Name =:= moves_SUITE].
 
 name() -> persistent_term:get(?MODULE).
+
+only_slot() -> barrel_p2p_child_slots:slot({ring, name(), 1}, 0).
 
 keys() -> lists:seq(1, 20).
 
