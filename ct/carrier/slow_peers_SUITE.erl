@@ -77,6 +77,8 @@ a_set_up_with_a_stuck_initiator_ends(Config) ->
     ok = cluster:call(B, sys, suspend, [net_kernel]),
     ok = peer:cast(cluster:peer(A), net_kernel, connect_node, [B]),
     await_request(B),
+    %% the freeze begins a moment after its call returns, which is enough for a handshake
+    ok = cluster:run(A, fun() -> suspend_set_up(B) end),
     unlink(freezing:freeze(A, ?STUCK_MS)),
     ok = cluster:call(B, sys, resume, [net_kernel]),
     ?assertEqual(false, await_result(connect({B, A}), ?WAIT_MS)),
@@ -97,6 +99,18 @@ assert_gives_up({_A, B} = Pair) ->
 await_request(Node) ->
     HasRequest = fun() -> process_info(whereis(net_kernel), messages) =/= {messages, []} end,
     true = cluster:await(Node, HasRequest, ?WAIT_MS).
+
+%% Runs on the initiator. A suspension lasts as long as the process that has asked for it.
+suspend_set_up(Acceptor) ->
+    {ok, SetUp} = net_kernel:node_info(Acceptor, owner),
+    Caller = self(),
+    Holder = spawn(fun() ->
+        Caller ! {self(), erlang:suspend_process(SetUp)},
+        timer:sleep(infinity)
+    end),
+    receive
+        {Holder, true} -> ok
+    end.
 
 start_pair(Config, Kernel) ->
     Cluster = ?config(cluster, Config),
