@@ -126,6 +126,8 @@ list_unhealthy_servers() ->
 -spec usage() -> #{atom() => non_neg_integer()}.
 usage() ->
     lists:foreach(fun load_modules/1, application:loaded_applications()),
+    %% Elixir and the Ecto store run without their applications
+    _ = [code:ensure_loaded(list_to_atom(Name)) || {"Elixir." ++ _ = Name, _File, false} <- code:all_available()],
     lists:foreach(fun erlang:garbage_collect/1, processes()),
     AddSize = fun(File, Sizes) -> [filelib:file_size(File) | Sizes] end,
     Sizes = filelib:fold_files(os:getenv("BARREL_P2P_NODE_DIR"), "", true, AddSize, []),
