@@ -81,6 +81,8 @@
 -define(NAME_BACKOFF, {5, 100}).
 %% The wait for a name that is logged, after about five seconds.
 -define(LOGGED_WAIT, 50).
+%% A start that waits for the renewal of a lease is tried again at this interval.
+-define(RENEWAL_MS, 100).
 
 %%%===================================================================
 %%% API
@@ -277,7 +279,7 @@ follow_order(#state{order = release} = State) ->
 follow_order(#state{child = none, timer = undefined, order = Order} = State) when
     Order =:= start; Order =:= serve; Order =:= close
 ->
-    start_child(State);
+    maybe_start_child(State);
 follow_order(State) ->
     {noreply, answer_waiting(send_report(State))}.
 
@@ -402,6 +404,14 @@ emit_handover(Step, Since, #state{args = #{set := Set, index := Index}} = State)
 %%%===================================================================
 %%% Starts and exits
 %%%===================================================================
+
+%% After a pause of the VM, a start can be due before the singleton has noticed the end of its lease.
+maybe_start_child(#state{args = Args} = State) ->
+    Lease = to_lease(Args),
+    case Lease =/= none andalso barrel_p2p_singleton_guard:may_have_successor(Lease) of
+        true -> follow_order(start_timer(start, ?RENEWAL_MS, State));
+        false -> start_child(State)
+    end.
 
 start_child(#state{args = #{spec := Spec} = Args} = Before) ->
     State = send_report(Before#state{child = launching, must_restart = false}),

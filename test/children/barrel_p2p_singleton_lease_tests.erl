@@ -20,7 +20,8 @@ lease_test_() ->
     Cases = [
         fun no_process_of_a_child_outlasts_the_lease/0,
         fun a_child_that_stops_slowly_keeps_its_lease/0,
-        fun after_a_pause_a_busy_child_is_killed_and_no_reply_is_returned/0,
+        fun after_a_pause_a_busy_child_is_killed_and_starts_only_with_a_new_lease/0,
+        fun after_a_pause_no_reply_is_returned/0,
         fun the_only_member_keeps_its_busy_child_through_a_pause/0,
         fun an_idle_child_may_stop_in_order_after_a_pause/0
     ],
@@ -58,7 +59,7 @@ a_child_that_stops_slowly_keeps_its_lease() ->
     _ = [await_renewal(name) || _ <- [first, second, third]],
     true = exit(Child, kill).
 
-after_a_pause_a_busy_child_is_killed_and_no_reply_is_returned() ->
+after_a_pause_a_busy_child_is_killed_and_starts_only_with_a_new_lease() ->
     {Singleton, Child} = start_singleton(name, {?MODULE, start_server, [self(), return]}),
     Call = begin_call(name),
     add_member(),
@@ -66,13 +67,23 @@ after_a_pause_a_busy_child_is_killed_and_no_reply_is_returned() ->
     ?assertEqual(exited, await_exit(Child, barrel_p2p_time:deadline(?WAIT_MS))),
     ?assertMatch({killed, _}, receive_exit(Call)),
     ?assert(barrel_p2p_singleton_guard:may_have_successor(Guard)),
-    %% this child answers before the guard has its next turn
-    true = erlang:suspend_process(barrel_p2p_singleton_guard:pid(Guard)),
-    Restarted = receive_started(),
-    Late = begin_call(name),
-    Restarted ! finish,
-    ?assertMatch({lease_expired, _}, receive_exit(Late)),
-    true = erlang:resume_process(barrel_p2p_singleton_guard:pid(Guard)).
+    Restart = await_start_timer(none),
+    _ = await_start_timer(Restart),
+    ?assertEqual(none, receive {started, Early} -> Early after 0 -> none end),
+    ok = sys:resume(test_state:get(barrel_p2p_singleton, candidacy, sys:get_state(Singleton))),
+    _ = receive_started(),
+    ?assertNot(barrel_p2p_singleton_guard:may_have_successor(Guard)).
+
+%% The child answers before the guard has its next turn.
+after_a_pause_no_reply_is_returned() ->
+    {Singleton, Child} = start_singleton(name, {?MODULE, start_server, [self(), return]}),
+    Call = begin_call(name),
+    {Guard, Succession} = test_state:get(barrel_p2p_singleton, guard, sys:get_state(Singleton)),
+    true = erlang:suspend_process(Guard),
+    ok = atomics:put(Succession, 1, barrel_p2p_time:now_ms()),
+    Child ! finish,
+    ?assertMatch({lease_expired, _}, receive_exit(Call)),
+    true = erlang:resume_process(Guard).
 
 the_only_member_keeps_its_busy_child_through_a_pause() ->
     {Singleton, Child} = start_singleton(name, {?MODULE, start_server, [self(), return]}),
@@ -136,6 +147,17 @@ await_renewal(Name) ->
     ReadExpiry = fun() -> ets:lookup_element(barrel_p2p_leader_candidates, {own, Key}, 4) end,
     Before = ReadExpiry(),
     await(fun() -> ReadExpiry() > Before end).
+
+%% Returns the next timer with which the runner delays a start.
+await_start_timer(Earlier) ->
+    #{pid := Runner} = barrel_p2p_child_slots:get_runner(barrel_p2p_child_slots:slot({singleton, name}, 0)),
+    Read = fun() -> test_state:get(barrel_p2p_child_runner, timer, sys:get_state(Runner)) end,
+    IsNext = fun
+        ({start, _} = Timer) -> Timer =/= Earlier;
+        (_None) -> false
+    end,
+    await(fun() -> IsNext(Read()) end),
+    Read().
 
 %% The guard finds that the lease has ended a minute ago, and the candidacy has not run since.
 feign_pause(Singleton) ->
