@@ -238,11 +238,8 @@ await_idle_event(Pattern, Action) ->
 
 %% The output process stays suspended until the returned process exits.
 suspend_output() ->
-    {Caller, [{_, Output}]} = {self(), barrel_p2p_dist_ctrl:outputs()},
-    Holder = spawn(fun() -> Caller ! {self(), erlang:suspend_process(Output)}, timer:sleep(infinity) end),
-    receive
-        {Holder, true} -> Holder
-    end.
+    [{_, Output}] = barrel_p2p_dist_ctrl:outputs(),
+    suspension:start_holder(fun() -> erlang:suspend_process(Output) end).
 
 %% In each round each side sends one message at a random moment around the close. A message may be lost if it enters
 %% the ERTS queue of the requesting side during the round trip between the last check of that queue and the close. No

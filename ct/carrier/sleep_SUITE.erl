@@ -295,17 +295,7 @@ suspend_output(Peer) ->
 %% The output process stays suspended in that state until the returned process exits.
 suspend_output(State, Peer) ->
     {ok, #{output := Output}} = barrel_p2p_dist_ctrl:find(Peer),
-    start_holder(fun() -> suspend_in(State, Output, Peer) end).
-
-start_holder(Suspend) ->
-    Caller = self(),
-    Holder = spawn(fun() ->
-        Caller ! {self(), Suspend()},
-        timer:sleep(infinity)
-    end),
-    receive
-        {Holder, true} -> Holder
-    end.
+    suspension:start_holder(fun() -> suspend_in(State, Output, Peer) end).
 
 %% An event of membership may wake the channel at any time.
 suspend_in(State, Output, Peer) ->
@@ -364,7 +354,7 @@ disconnect_while_both_wake(Config, From, To) ->
 
 %% The closer of a sleeping channel stays suspended until the returned process exits.
 hold_closer(Peer) ->
-    start_holder(fun() -> suspend_closer(Peer) end).
+    suspension:start_holder(fun() -> suspend_closer(Peer) end).
 
 %% An event of membership may wake the channel at any time.
 suspend_closer(Peer) ->

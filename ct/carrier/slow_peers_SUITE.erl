@@ -100,17 +100,11 @@ await_request(Node) ->
     HasRequest = fun() -> process_info(whereis(net_kernel), messages) =/= {messages, []} end,
     true = cluster:await(Node, HasRequest, ?WAIT_MS).
 
-%% Runs on the initiator. A suspension lasts as long as the process that has asked for it.
+%% Runs on the initiator.
 suspend_set_up(Acceptor) ->
     {ok, SetUp} = net_kernel:node_info(Acceptor, owner),
-    Caller = self(),
-    Holder = spawn(fun() ->
-        Caller ! {self(), erlang:suspend_process(SetUp)},
-        timer:sleep(infinity)
-    end),
-    receive
-        {Holder, true} -> ok
-    end.
+    _Holder = suspension:start_holder(fun() -> erlang:suspend_process(SetUp) end),
+    ok.
 
 start_pair(Config, Kernel) ->
     Cluster = ?config(cluster, Config),
