@@ -24,12 +24,20 @@
 has_ended({_Last, #life{to = Exit}}, Ms) ->
     Exit =< Ms.
 
-%% @doc A VM that is cut off in one direction may still announce its departure.
+%% @doc A VM whose own packets pass a cut may still announce its departure.
 -spec may_have_departed(sighting(), history()) -> boolean().
-may_have_departed({Last, #life{to = Exit} = Life}, History) ->
+may_have_departed({Last, #life{host = Host, to = Exit} = Life}, History) ->
     Cuts = check_timeline:find([cut], Last, Last, History),
-    HeardUntil = [min(Healed, Exit) || #fault{direction = one_way, to = Healed} <- Cuts],
+    HeardUntil = [min(Healed, Exit) || #fault{to = Healed} = Cut <- Cuts, can_send(Host, Cut, History)],
     lists:any(fun(Ms) -> check_timeline:is_departing(Life, Ms - 1) end, [Last | HeardUntil]).
+
+can_send(Host, #fault{hosts = Hosts, from = From}, #history{entries = Entries}) ->
+    Verb =
+        case lists:member(Host, Hosts) of
+            true -> deaf;
+            false -> mute
+        end,
+    lists:member({From, 0, {did, Verb, Hosts}}, Entries).
 
 %% @doc Whether these VMs have evidence of the end of another: its host has refused their packets.
 -spec has_evidence(sighting(), [#life{}], history()) -> boolean().

@@ -422,7 +422,8 @@ a_deaf_node_can_give_up_its_vote_test() ->
         Cut = [{50, 0, {did, Verb, [3]}}, stop(55, 3), {60, 0, {did, heal, []}}],
         judge([Cut, kill(100, 2), start(110, 3), force(111, 1)])
     end,
-    ?assertEqual([[], ["voters/forced_without_cause"]], lists:map(Judge, [deaf, cut])).
+    ?assertEqual([[], ["voters/forced_without_cause"]], lists:map(Judge, [deaf, cut])),
+    ?assertEqual(["voters/forced_without_cause"], Judge(mute)).
 
 a_force_finishes_a_departure_that_a_kill_has_interrupted_test() ->
     Stops = [{50, 3, {did, slow_disk, []}} | [[begin_stop(95, Host), kill(100, Host)] || Host <- [1, 2]]],
