@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint eunit ct check test test-slow histories histories-planted prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint eunit ct check test test-slow histories histories-stored histories-planted prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
 # These targets share one build of the library. Most of their runs are the first of a checkout, for
 # which an incremental build takes longer than a whole one.
@@ -46,6 +46,9 @@ histories: setup toolchain ## whole clusters under faults in virtual time; MINUT
 	@bash tools/histories.sh --check-machine
 	@sh tools/quick.sh $(MAKE) --no-print-directory build
 	@bash tools/histories.sh
+
+histories-stored: setup toolchain ## all stored plans; the slow tier has only a few
+	@BARREL_P2P_PROVE=full sh tools/quick.sh bash tools/ct.sh virtual_time:the_stored_plans_have_no_finding
 
 histories-planted: setup toolchain ## plants each stored defect in a copy of the library, and runs what must catch it; T=NAME for one
 	@sh tools/quick.sh bash tools/histories_planted.sh $(T)

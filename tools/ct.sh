@@ -37,8 +37,6 @@ for wanted in "${@:-*}"; do
     for source in "${found[@]}"; do
         suite=$(basename "$source" .erl)
         bytes=$(wc -c <"$source" | tr -d ' ')
-        # This one computes for long with a low priority, so it must use the time in which the others wait.
-        [ "$suite" != virtual_time_SUITE ] || bytes=$((1 << 30))
         jobs+=("$bytes $suite${only:+.$only} $suite${only:+ $only}")
     done
 done

@@ -25,7 +25,7 @@ jobs:
           - make test test-slow
           - make foreign
           - make compat
-          - bash tools/with_ra.sh make histories MINUTES=20
+          - bash tools/with_ra.sh make histories-stored histories MINUTES=20
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container:

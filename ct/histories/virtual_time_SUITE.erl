@@ -18,7 +18,7 @@
 ]).
 
 suite() ->
-    [{timetrap, {minutes, 60}}].
+    [prove:timetrap(20, 90)].
 
 all() ->
     [
@@ -39,15 +39,23 @@ end_per_suite(_Config) ->
     ok.
 
 %% Plans with Raft run only below tools/with_ra.sh, and those with a database only with Elixir.
+%% Each fault adds a plan, so only `make histories-stored' and `make prove' have the time for all.
 the_stored_plans_have_no_finding(Config) ->
-    CanRun = fun(File) ->
+    IsSelected = fun(File) ->
         {ok, Plan} = history_plan:read(File),
-        lists:all(fun is_present/1, history_plan:needs(Plan))
+        Needs = history_plan:needs(Plan),
+        lists:all(fun is_present/1, Needs) andalso
+            (prove:is_full() orelse lists:member(ra, Needs) orelse catches_a_defect(File))
     end,
     Stored = filelib:wildcard(filename:join(test_os:source_root(), "histories/plans/*.plan")),
-    [_ | _] = Files = lists:filter(CanRun, Stored),
+    [_ | _] = Files = lists:filter(IsSelected, Stored),
     Output = run(Files, 0, Config),
     ?assertMatch({match, _}, re:run(Output, [$\n, integer_to_list(length(Files)), " passed, 0 failed"])).
+
+catches_a_defect(File) ->
+    Defects = history_defects:read(test_os:source_root()),
+    Names = [Name || #{caught_by := {plan, Name, _Kind}} <- Defects],
+    lists:member(filename:basename(File, ".plan"), Names).
 
 is_present(ra) -> os:getenv("RA_LIBS") =/= false;
 is_present(elixir) -> os:find_executable("elixirc") =/= false;

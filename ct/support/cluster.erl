@@ -247,7 +247,7 @@ start(#{data := Data, ordinary_buffers := Buffers} = Cluster, Name, Opts) ->
     true = ets:insert(?MODULE, [{Ref, Known}, {Peer, Known}]),
     case Opts of
         #{start_app := true} ->
-            {ok, _} = call(Ref, application, ensure_all_started, [barrel_p2p]),
+            ok = start_application(Ref),
             Ref;
         #{key_in_memory := true} ->
             Ref;
@@ -255,6 +255,20 @@ start(#{data := Data, ordinary_buffers := Buffers} = Cluster, Name, Opts) ->
             %% now instead of a minute after boot
             _ = call(Ref, barrel_p2p_key_writer, write_key, []),
             Ref
+    end.
+
+%% Loading code is most of the cost of a suite, and costs half as much in one batch. The first node of
+%% a suite loads its modules one by one, and the others load those together. Another build may lack some.
+start_application(Ref) ->
+    Key = {?MODULE, modules_of_a_start},
+    case persistent_term:get(Key, unknown) of
+        unknown ->
+            {ok, _} = call(Ref, application, ensure_all_started, [barrel_p2p]),
+            persistent_term:put(Key, call(Ref, erlang, loaded, []));
+        Modules ->
+            _ = call(Ref, code, ensure_modules_loaded, [Modules]),
+            {ok, _} = call(Ref, application, ensure_all_started, [barrel_p2p]),
+            ok
     end.
 
 %% @doc Stops a node and waits for the end of its operating system process.
