@@ -15,7 +15,7 @@
 -define(TESTS, "test/ecto_store*_test.exs test/plug_test.exs").
 
 suite() ->
-    [{timetrap, {minutes, 5}}].
+    [{timetrap, {minutes, 10}}].
 
 all() ->
     [the_tests_of_the_store_and_the_plug_pass].

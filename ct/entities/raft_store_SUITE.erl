@@ -14,6 +14,7 @@
     a_state_outlasts_a_crash_until_it_is_deleted/1,
     no_form_of_reply_comes_from_an_old_state/1,
     local_reads_need_no_group/1,
+    keys_wake_and_are_kept_also_from_rows_without_a_time/1,
     large_and_many_reads_get_their_own_answers/1,
     one_of_several_writers_wins/1,
     writes_that_wait_together_share_a_trip_and_get_their_own_replies/1,
@@ -42,6 +43,7 @@ all() ->
         a_state_outlasts_a_crash_until_it_is_deleted,
         no_form_of_reply_comes_from_an_old_state,
         local_reads_need_no_group,
+        keys_wake_and_are_kept_also_from_rows_without_a_time,
         large_and_many_reads_get_their_own_answers,
         one_of_several_writers_wins,
         writes_that_wait_together_share_a_trip_and_get_their_own_replies,
@@ -116,6 +118,31 @@ local_reads_need_no_group(Config) ->
         ok = sys:resume(Reader),
         ok = barrel_p2p_entity:delete(quick, key),
         ok = gen_server:stop(Host)
+    end).
+
+keys_wake_and_are_kept_also_from_rows_without_a_time(Config) ->
+    Options = #{name => games, module => test_waking, store => {raft, shop}, partitions => 2},
+    Arg = {shop, games},
+    cluster:run(?config(client, Config), fun() ->
+        Test = self(),
+        Report = fun(Time) -> Test ! {woken, Time, barrel_p2p_clock:now(millisecond)}, {noreply, done} end,
+        [Old, Timed, Later] = [barrel_p2p_clock:now(millisecond) + Ms || Ms <- [300, 400, 3600000]],
+        {ok, _} = barrel_p2p_raft_store:save(Arg, old, {at, Old, Report}, undefined),
+        {ok, _} = barrel_p2p_raft_store:save(Arg, later, {at, Later, Report}, undefined),
+        {ok, _} = barrel_p2p_raft_store:save(Arg, timed, {at, Timed, Report}, undefined, Timed),
+        {ok, Waking} = barrel_p2p_entity:start_link(Options),
+        [receive {woken, Time, At} -> ?assert(At >= Time) end || Time <- [Old, Timed]],
+        OnlyLater = fun() -> barrel_p2p_raft_store:list_wakes(Arg, Later, first) =:= {ok, [{later, Later}], done} end,
+        true = cluster:poll(OnlyLater, ?WAIT_MS, 20),
+        ?assertEqual({ok, [], done}, barrel_p2p_raft_store:list_without_time(Arg, first)),
+        {ok, [_, _] = First, Cursor} = barrel_p2p_entity:stored_keys(games, #{limit => 2}),
+        {ok, Last, done} = barrel_p2p_entity:stored_keys(games, #{cursor => Cursor}),
+        ?assertEqual([later, old, timed], lists:sort(First ++ Last)),
+        ok = gen_server:stop(Waking),
+        {ok, Keeping} = barrel_p2p_entity:start_link(Options#{keep_running => true}),
+        true = cluster:poll(fun() -> barrel_p2p_entity:count(games) =:= 3 end, ?WAIT_MS, 20),
+        [ok = barrel_p2p_entity:delete(games, Key) || Key <- First ++ Last],
+        ok = gen_server:stop(Keeping)
     end).
 
 large_and_many_reads_get_their_own_answers(Config) ->

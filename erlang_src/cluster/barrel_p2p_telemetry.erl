@@ -11,6 +11,8 @@
 
 %% API
 -export([start_link/0, emit/3, emit/4]).
+%% For `barrel_p2p_span'
+-export([is_running/0, redact/2, execute/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -56,12 +58,30 @@ emit(Name, Measurements, Metadata, Details) ->
             ok
     end.
 
+%% @doc Whether the node runs `telemetry'. A release loads all modules before it starts that, which until then
+%% logs a warning for each event.
+-spec is_running() -> boolean().
+is_running() ->
+    erlang:module_loaded(telemetry) andalso
+        (whereis(telemetry_handler_table) =/= undefined orelse not erlang:module_loaded(telemetry_handler_table)).
+
+%% @doc Returns the metadata that {@link emit/4} gives a handler.
+-spec redact(Metadata :: map(), Details :: map()) -> map().
 redact(Metadata, Details) when is_map_key(name, Metadata); is_map_key(key, Metadata) ->
     Whole = maps:merge(Metadata, Details),
     Shown = barrel_p2p_redact:choose(barrel_p2p_redact:fields(Metadata), Whole),
     Shown#{details => fun() -> Whole end};
 redact(OfNodes, _Details) ->
     OfNodes.
+
+%% @doc Runs the handlers of an event in the caller. xref and dialyzer would report a direct call.
+-spec execute(Name :: [atom()], Measurements :: map(), Metadata :: map()) -> ok.
+execute(Name, Measurements, Metadata) ->
+    _ = call(telemetry, [Name, Measurements, Metadata]),
+    ok.
+
+call(Module, Arguments) ->
+    apply(Module, execute, Arguments).
 
 %%%===================================================================
 %%% gen_server
@@ -122,7 +142,7 @@ translate(_Message) ->
 run_next(#state{running = undefined, queue = Queue, bytes = Bytes, dropped = Dropped} = State) ->
     case queue:out(Queue) of
         {{value, Event}, Rest} ->
-            {_Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> execute(Event) end),
+            {_Pid, Monitor} = barrel_p2p_spawn:monitored(fun() -> run_handlers(Event) end),
             State#state{running = Monitor, queue = Rest, bytes = Bytes - erlang:external_size(Event)};
         {empty, _} ->
             _ = Dropped > 0 andalso emit([telemetry, dropped], #{count => Dropped}, #{}),
@@ -131,8 +151,8 @@ run_next(#state{running = undefined, queue = Queue, bytes = Bytes, dropped = Dro
 run_next(State) ->
     State.
 
-%% A release loads all modules before it starts `telemetry', which until then logs a warning for each event.
-execute({Name, Measurements, Metadata}) ->
-    IsStopped = erlang:module_loaded(telemetry_handler_table) andalso whereis(telemetry_handler_table) =:= undefined,
-    %% a variable, because xref and dialyzer do not know the module
-    [Module:execute(Name, Measurements, Metadata) || not IsStopped, Module <- [telemetry]].
+run_handlers({Name, Measurements, Metadata}) ->
+    case is_running() of
+        true -> execute(Name, Measurements, Metadata);
+        false -> ok
+    end.

@@ -44,6 +44,9 @@
 %%% <li>`merge(Key, TermA, TermB)' is optional. With a map as the store, it makes one `Term' of two that
 %%% were saved apart, before the next request of the key. It may run repeatedly, and in either order. It
 %%% has its own process, and a third of `start_timeout'. If it fails, only one state continues.</li>
+%%% <li>`wake_at(Key, Term)' is optional, and returns the {@link time()} that a saved state names. At or after that
+%%% time `handle_wake(State)' runs like a cast, also if the key has no process. It runs at least once, and is repeated
+%%% with a backoff until the state names a later time. `wake_at' runs in any process, and must only read its arguments.</li>
 %%% <li>`terminate(Reason, State)' is optional, and runs when the state is already safe. `Reason' is
 %%% `{shutdown, idle}', `{shutdown, deleted}', `shutdown' in a move, or that of a crash. Reach other
 %%% entities with `cast' here, because a call to a key that moves at the same time blocks.</li>
@@ -57,7 +60,9 @@
 %%%
 %%% Only requests by key keep an entity from going idle. An idle stop or a move waits at most 2 s for
 %%% an empty mailbox, so do long work in steps by casting to the entity's own key. After a kill, a key
-%%% starts only at its next request. If it must always run, call it from a recurring job.
+%%% starts only at its next request or wake, unless it has `keep_running'.
+%%%
+%%% A callback, a load and a save have the `$callers' of their request, as a task has in Elixir.
 %%%
 %%% == Moves ==
 %%%
@@ -105,9 +110,10 @@
 %% - depth: the number of entities that wait for a request, each in a call to the next.
 
 %% API
--export([child_spec/1, start_link/1, call/3, call/4, cast/3, delete/2, count/1, whereis/2, stored_keys/1, losses/1]).
+-export([child_spec/1, start_link/1, call/3, call/4, cast/3, delete/2, wake/2]).
+-export([count/1, whereis/2, stored_keys/1, stored_keys/2, losses/1]).
 
--export_type([name/0, key/0, options/0, store/0, action/0, result/0, loss/0]).
+-export_type([name/0, key/0, options/0, store/0, action/0, result/0, time/0, cursor/0, loss/0]).
 
 -type name() :: term().
 %% Names one kind of entities, and their ring.
@@ -134,6 +140,8 @@
     store => store(),
     reads => confirmed | local,
     idle => timeout(),
+    keep_running => boolean(),
+    quorum => barrel_p2p_leader:quorum(),
     start_timeout => pos_integer(),
     shutdown => pos_integer(),
     partitions => 1..8192
@@ -145,6 +153,10 @@
 %% until the store has confirmed the state, and a cast waits for that before it runs. With `local' the entity
 %% does not wait, and its state may be old. `memory' and maps have only `local'.</li>
 %% <li>`idle' (120000): a key stops when it has had no request for this long.</li>
+%% <li>`keep_running' (`false'): each key that has a state has a process, which starts again after a stop, a crash,
+%% a move and a kill. The first request creates a key, and {@link delete/2} ends it. It excludes `idle'.</li>
+%% <li>`quorum' (`majority'), only with `keep_running': a key runs only under a lease of this many nodes, and so never
+%% twice. With `none' each side of a netsplit runs all keys. Development ignores it.</li>
 %% <li>`start_timeout' (10000): the time for the load, `init' and `handle_continue' of a key. Keep it
 %% below the timeout of your calls.</li>
 %% <li>`shutdown' (5000): the time for `terminate', and for a deferred reply in a move. A stop
@@ -161,6 +173,12 @@
     | {noreply, State :: term(), action()}
     | {stop, Reason :: term(), State :: term()}.
 %% After `stop' the state is kept, and the next request starts the key again.
+
+-type time() :: non_neg_integer() | never.
+%% Milliseconds since 1970, as `os:system_time(millisecond)' returns them.
+
+-type cursor() :: term().
+%% The position after a page of {@link stored_keys/2}.
 
 -type loss() :: #{key := key(), at := Seconds :: integer(), lost := {state, Saved :: term()} | deleted | unknown}.
 %% An update that has not continued. `at' is the system time of the report. `lost' is the state as it
@@ -179,13 +197,18 @@
 -callback terminate(Reason :: term(), State :: term()) -> term().
 -callback dump(State :: term()) -> Saved :: term().
 -callback merge(key(), SavedA :: term(), SavedB :: term()) -> Saved :: term().
+-callback wake_at(key(), Saved :: term()) -> time().
+-callback handle_wake(State :: term()) -> result().
 -callback format_status(Status :: map()) -> map().
 
 -optional_callbacks([handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
--optional_callbacks([dump/1, merge/3]).
+-optional_callbacks([dump/1, merge/3, wake_at/2, handle_wake/1]).
 
 %% The timeout of the functions that take none. It covers the failover after a kill.
 -define(TIMEOUT_MS, 30000).
+-define(PAGE_KEYS, 1000).
+%% A map and a Raft group pass over all keys for each page.
+-define(LARGE_PAGE_KEYS, 100000).
 
 %% @doc Returns a child specification. Elixir's supervisors call this for `{:barrel_p2p_entity, options}'.
 -spec child_spec(barrel_p2p:or_list(options())) -> supervisor:child_spec().
@@ -253,7 +276,7 @@ call(Name, Key, Request, Timeout) when
     Result =
         case barrel_p2p_entity_server:begin_request(Name, Key) of
             self -> {error, calling_self};
-            Depth -> request(Name, Key, {call, self(), Depth, Request}, Timeout)
+            Depth -> request(Name, Key, {call, barrel_p2p_entity_trace:list_callers(), Depth, Request}, Timeout)
         end,
     unwrap(Result, call, [Name, Key, Request, Timeout]).
 
@@ -265,7 +288,8 @@ call(Name, Key, Request, Timeout) when
 -spec cast(name(), key(), Request :: term()) -> ok.
 cast(Name, Key, Request) ->
     _ = barrel_p2p_entity_server:begin_request(Name, Key),
-    unwrap(request(Name, Key, {cast, Request}, ?TIMEOUT_MS), cast, [Name, Key, Request]).
+    Cast = {cast, barrel_p2p_entity_trace:list_callers(), Request},
+    unwrap(request(Name, Key, Cast, ?TIMEOUT_MS), cast, [Name, Key, Request]).
 
 %% @doc Stops a key after its earlier requests, and removes its state. This also works for a key whose
 %% `init' fails, and interrupts a callback that has run for over a minute.
@@ -278,15 +302,31 @@ delete(Name, Key) ->
     Result =
         case barrel_p2p_entity_server:begin_request(Name, Key) of
             self -> delete_self(Name, Key);
-            _ -> request(Name, Key, delete, ?TIMEOUT_MS)
+            _ -> request(Name, Key, {delete, barrel_p2p_entity_trace:list_callers()}, ?TIMEOUT_MS)
         end,
     unwrap(Result, delete, [Name, Key]).
 
 delete_self(Name, Key) ->
     case barrel_p2p_entity_server:delete_after_callback() of
         ok -> {ok, ok};
-        starts_or_stops -> request(Name, Key, delete_next, ?TIMEOUT_MS)
+        starts_or_stops -> request(Name, Key, {delete_next, barrel_p2p_entity_trace:list_callers()}, ?TIMEOUT_MS)
     end.
+
+%% @doc Runs the next wake of a key now, so that a test need not wait for it. Returns when the new state is
+%% saved, or with `{error, never}' if the key has no state or names no time. Exits like {@link call/4}.
+-spec wake(name(), key()) -> ok | {error, never}.
+wake(Name, Key) ->
+    Result =
+        case barrel_p2p_entity_server:begin_request(Name, Key) of
+            self -> {error, calling_self};
+            _ -> request(Name, Key, {wake, barrel_p2p_entity_trace:list_callers(), now}, ?TIMEOUT_MS)
+        end,
+    unwrap(simplify_wake(Result), wake, [Name, Key]).
+
+simplify_wake({ok, {woken, _Time, _LateMs}}) -> {ok, ok};
+simplify_wake({ok, not_due}) -> {ok, {error, never}};
+simplify_wake({ok, {failed, Reason}}) -> {error, Reason};
+simplify_wake({error, _} = Error) -> Error.
 
 %% @doc Returns the process of a key, for `sys' and observer. It does not start the key. Send requests
 %% by key, because the process changes with each idle stop, crash and move.
@@ -301,13 +341,43 @@ count(Name) ->
     Count = fun() -> {ok, barrel_p2p_entity_stats:count_in_cluster(Name)} end,
     unwrap(barrel_p2p_mode:unless_task(Count), count, [Name]).
 
-%% @doc Returns the keys of entities whose store is a map, unordered, for a change of the store. It
-%% first fetches the writes of each reachable replica. The entities must run on this node.
--spec stored_keys(name()) -> {ok, [key()]} | {error, Reason} when
-    Reason :: not_running | not_a_map | {limit, max_remote_atoms} | barrel_p2p_map:await_error().
+%% @doc Returns the keys of all pages of {@link stored_keys/2}.
+-spec stored_keys(name()) -> {ok, [key()]} | {error, Reason :: term()}.
 stored_keys(Name) ->
+    collect_keys(Name, first, []).
+
+collect_keys(_Name, done, Found) ->
+    {ok, Found};
+collect_keys(Name, Cursor, Found) ->
+    case list_keys(Name, Cursor, ?LARGE_PAGE_KEYS) of
+        {ok, Keys, Next} -> collect_keys(Name, Next, Keys ++ Found);
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Returns a page of the keys that have a state, in no useful order, and starts none of them. The entities
+%% must run on this node. With a map, the first page fetches the writes of each reachable replica.
+%%
+%% A page has at most `limit' keys (1000; up to 100,000), and may have fewer or none before the last. Pass its cursor as the option
+%% `cursor', until that is `done'. A key that exists all the while is on exactly one page.
+%%
+%% The errors are `not_running', `{invalid_option, Option}', `{missing_callback, MFA}' for a store of your own
+%% without `list_keys/3', and those of the store.
+-spec stored_keys(name(), barrel_p2p:or_list(#{cursor => cursor(), limit => pos_integer()})) ->
+    {ok, [key()], cursor() | done} | {error, Reason :: term()}.
+stored_keys(Name, Given) ->
+    Options = barrel_p2p_options:to_map(Given),
+    case barrel_p2p_options:check({"barrel_p2p_entity:stored_keys", [cursor, limit]}, fun is_page_option/1, Options) of
+        ok -> list_keys(Name, maps:get(cursor, Options, first), maps:get(limit, Options, ?PAGE_KEYS));
+        {error, _} = Error -> Error
+    end.
+
+is_page_option({cursor, Cursor}) -> Cursor =/= done;
+is_page_option({limit, Limit}) -> is_integer(Limit) andalso Limit > 0 andalso Limit =< ?LARGE_PAGE_KEYS;
+is_page_option(_Other) -> false.
+
+list_keys(Name, Cursor, Limit) ->
     case list_specs_named(Name) of
-        [#{store := Store, adapter := Adapter}] -> Adapter:stored_keys(Store, ?TIMEOUT_MS);
+        [#{adapter := Adapter} = Spec] -> Adapter:list_keys(Cursor, Limit, Spec);
         [] -> {error, not_running}
     end.
 

@@ -8,7 +8,7 @@
 %% API
 -export([find/1, substitute/2, default_reads/1, describe/1]).
 
--export_type([backend/0, traits/0, action/0]).
+-export_type([backend/0, traits/0, action/0, wake_query/0]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
@@ -21,15 +21,26 @@
     %% for the tool; it has no argument of the user, which may contain a password
     label := term(),
     %% whether the disk notes this store, and whether a start refuses a change to or from it
-    on_disk := unnoted | noted | guarded
+    on_disk := unnoted | noted | guarded,
+    %% the interval at which a node asks for its wakes; `infinity' if it learns of each write of another node
+    poll_ms := timeout(),
+    %% only callers can reach the states, as in the sandbox of a test, so nothing scans them
+    is_isolated => boolean()
 }.
+%% See {@link barrel_p2p_entity_scan}. The result may also have keys of other partitions.
+-type wake_query() :: {until, barrel_p2p_entity_wake:time()} | {unpolled, Partitions :: [non_neg_integer()]}.
+-type cursor() :: barrel_p2p_entity_page:cursor().
 %% What the host does next. `start_ring' has no effect while the ring runs.
 -type action() :: start_ring | stop_ring | note_store | reload_keys.
 
 %% In the caller
 -callback check(store()) -> ok | invalid | {error, Reason :: term()}.
 -callback traits(store()) -> traits().
--callback stored_keys(store(), timeout()) -> {ok, [key()]} | {error, Reason :: term()}.
+%% What a store of the user must export for a feature.
+-callback list_callbacks(wakes | keys, store()) -> [mfa()].
+-callback list_keys(cursor(), Limit :: pos_integer(), spec()) -> barrel_p2p_entity_page:page(key()).
+-callback list_wakes(wake_query(), cursor(), spec()) ->
+    barrel_p2p_entity_page:page({key(), barrel_p2p_entity_wake:time()}).
 -callback list_losses(spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
 
 %% In the host. `stop' follows the end of a ring that was serving.

@@ -42,7 +42,7 @@
 
 %% @doc Takes the latch of an idle key for a call. An attempt must follow `ok'.
 -spec find_direct(barrel_p2p_entity:name(), key(), request()) -> {ok, way()} | error.
-find_direct(Name, Key, {call, _Pid, _Depth, _Request}) ->
+find_direct(Name, Key, {call, _Callers, _Depth, _Request}) ->
     case barrel_p2p_entity_latch:take(Name, Key) of
         {ok, Pid, Latch} -> {ok, {direct, Pid, Latch, barrel_p2p_entity_saver:stamp()}};
         error -> error
@@ -116,8 +116,8 @@ start(Way, Key, Request, Deadline) ->
     ok = send(Way, Key, Request, {Alias, Deadline}),
     Alias.
 
-send({direct, Process, _Latch, Stamp}, _Key, {call, Pid, Depth, Request}, Caller) ->
-    barrel_p2p_entity_server:call_directly(Process, {Depth, Caller, {Pid, Stamp}, Request});
+send({direct, Process, _Latch, Stamp}, _Key, {call, Callers, Depth, Request}, Caller) ->
+    barrel_p2p_entity_server:call_directly(Process, {Depth, Caller, {Callers, Stamp}, Request});
 send({queue, Partition}, Key, Request, Caller) ->
     barrel_p2p_entity_partition:send(Partition, Key, Request, Caller);
 %% The runner forgets a waiter only when that exits, so the waiter must not be the caller.

@@ -8,6 +8,8 @@
 %%% barrel_p2p_entity_host
 %%%   barrel_p2p_entity_loss_list
 %%%   barrel_p2p_entity_losses
+%%%   barrel_p2p_entity_waker             with `wake_at'
+%%%   barrel_p2p_entity_scan              with that, or with `keep_running'
 %%%   the helpers of the store
 %%%   barrel_p2p_shard_children
 %%%     barrel_p2p_child_runner           one for each local partition
@@ -25,7 +27,9 @@
 -record(state, {
     spec :: barrel_p2p_entity_spec:spec(),
     %% `undefined' while the store cannot serve
-    ring :: pid() | undefined
+    ring :: pid() | undefined,
+    %% see barrel_p2p_entity_lease:announce/2
+    candidacy :: pid() | undefined
 }).
 
 -define(COUNTS_MS, 10000).
@@ -89,10 +93,17 @@ start_registered(#{name := Name} = Spec, Former) ->
 start_children(#{adapter := Adapter} = Spec) ->
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_loss_list, Spec),
     ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_losses, Spec),
+    Helpers = #{waker => start_waker(Spec), scans => barrel_p2p_entity_scan:start_all(Spec)},
     case Adapter:start(Spec) of
-        {ok, Actions} -> perform(Actions, #state{spec = Spec});
+        {ok, Actions} -> perform(Actions, #state{spec = maps:merge(Spec, Helpers)});
         {error, _} = Error -> Error
     end.
+
+start_waker(#{wakes := false}) ->
+    none;
+start_waker(Spec) ->
+    ok = barrel_p2p_entity_spec:start_helper(barrel_p2p_entity_waker, Spec),
+    barrel_p2p_entity_spec:fetch(barrel_p2p_entity_waker, Spec).
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
 handle_call(_Request, _From, State) ->
@@ -108,6 +119,8 @@ handle_info(emit_counts, #state{spec = Spec} = State) ->
     _ = barrel_p2p_routine:send_within(?COUNTS_MS, emit_counts),
     ok = barrel_p2p_entity_stats:emit_counts(Spec),
     {noreply, State};
+handle_info({barrel_p2p_entity_lease, announce}, #state{spec = Spec, candidacy = Candidacy} = State) ->
+    {noreply, State#state{candidacy = barrel_p2p_entity_lease:announce(Candidacy, Spec)}};
 handle_info({'EXIT', _RingOrHelper, Reason}, State) ->
     {stop, Reason, State};
 handle_info(Message, #state{spec = #{adapter := Adapter} = Spec} = State) ->

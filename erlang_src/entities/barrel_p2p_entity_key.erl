@@ -32,12 +32,16 @@
 %%% With `memory', a key whose state no callback has changed runs no request while a rival of the partition
 %%% is known, or its states are on their way. The request would begin a second state, and one of the two
 %%% would be lost.
+%%%
+%%% A start that no call or cast has asked for creates no key: its process may end after the load, as `skipped'.
+%%% With `keep_running', only that and a deletion leave a key without a process. While the partition lacks its
+%%% lease, a process is stopped and none starts.
 -module(barrel_p2p_entity_key).
 
 %% API
 -export([new/2, restore/3, reclaim/1, handle/3, advance/3, open_if_idle/1, export/1]).
 %% Reading
--export([key/1, pid/1, saved/1, is_restartable/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
+-export([key/1, pid/1, saved/1, has_state/1, is_restartable/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
 
 -export_type([life/0, event/0, order/0, exported/0, info/0]).
 
@@ -45,18 +49,23 @@
 -type depth() :: barrel_p2p_entity_server:depth().
 -type saved() :: barrel_p2p_entity_saver:saved().
 -type from() :: barrel_p2p_entity_caller:caller().
+-type arrival() :: barrel_p2p_entity_server:arrival().
 -type request() ::
-    {call, from(), barrel_p2p_entity_server:arrival(), depth(), term()}
-    | {cast, barrel_p2p_entity_saver:stamp(), term()}
+    {call, from(), arrival(), depth(), term()}
+    | {cast, arrival(), term()}
+    | {wake, from(), arrival(), if_due | now}
     %% a direct call that has failed, or a held one
     | {call, from()}
-    | {delete, from() | none} | {load, from()} | {adopt, saved()}.
+    | {delete | load, from() | none, barrel_p2p_entity_trace:callers()}
+    | {adopt, saved()}.
 -type event() ::
     {request, from(), barrel_p2p_entity_partition:request()}
     | barrel_p2p_entity_server:event()
     %% the state of the key on a rival, which replaces none that a callback has changed; with a store
     %% it is `undefined', and the key only starts again
     | {adopt, saved()}
+    %% with `keep_running': the store may have a state
+    | keep
     | {exit, Reason :: term()}
     | {timeout, reference()}
     | {gave_up, from()}.
@@ -79,7 +88,7 @@
         down | backoff | starting | ready | {busy, request()} | pausing | paused | stopping | {in_store, request()}
         | open | recalling | batch | saving
         %% the process has sent its state, in a request that now fails, or after the order to stop
-        | {ended, request() | ordered | none},
+        | {ended, request() | ordered | skipped | none},
     pid :: pid() | undefined,
     latch :: barrel_p2p_entity_latch:latch() | undefined,
     %% with `memory', until the process has started
@@ -118,6 +127,8 @@
 -define(STUCK_MS, 60000).
 %% Entities leave a tenth of the process table to the rest of the node.
 -define(MAX_PROCESS_SHARE, 0.9).
+%% Above this share, a key that was started for a wake stops after it. A backlog of wakes would fill the table.
+-define(WAKE_PROCESS_SHARE, 0.5).
 
 %%%===================================================================
 %%% API
@@ -130,21 +141,26 @@ new(Key, Saved) ->
 
 %% @doc Continues a key of the predecessor.
 -spec restore(exported(), spec(), life()) -> life().
-restore({stopped, Requests}, _Spec, Life) -> set_queue(lists:map(fun add_stamp/1, Requests), Life);
+restore({stopped, Requests}, _Spec, Life) -> set_queue(lists:map(fun import_request/1, Requests), Life);
 restore({used, Requests}, Spec, Life) -> restore({running, Requests}, Spec, Life#life{storage = saved});
-restore({_Running, Requests}, Spec, Life) -> keep_running(Spec, restore({stopped, Requests}, Spec, Life)).
+restore({_Running, Requests}, Spec, Life) -> start_idle_timer(Spec, restore({stopped, Requests}, Spec, Life)).
 
-add_stamp({cast, Message}) -> {cast, barrel_p2p_entity_saver:stamp(), Message};
-add_stamp(Request) -> Request.
+import_request({cast, Message}) -> {cast, arrive([]), Message};
+import_request({delete, none}) -> {delete, none, []};
+import_request(Adoption) -> Adoption.
 
 %% A stamp has no meaning on another node.
-remove_stamp({cast, _Arrived, Message}) -> {cast, Message};
-remove_stamp(Request) -> Request.
+export_request({cast, _Arrival, Message}) -> {cast, Message};
+export_request({delete, none, _Callers}) -> {delete, none};
+export_request(Adoption) -> Adoption.
+
+arrive(Callers) ->
+    {Callers, barrel_p2p_entity_saver:stamp()}.
 
 %% @doc Returns what moves with a key. The callers of the other requests send them again.
 -spec export(life()) -> exported().
 export(#life{queue = Queue} = Life) ->
-    Requests = [remove_stamp(Request) || Request <- queue:to_list(Queue), caller(Request) =:= none],
+    Requests = [export_request(Request) || Request <- queue:to_list(Queue), caller(Request) =:= none],
     case Life of
         #life{idle = expired} -> {stopped, Requests};
         #life{failure = #{step := start}} -> {failing, Requests};
@@ -163,6 +179,15 @@ pid(#life{pid = Pid}) -> Pid.
 %% @doc Returns the state that the partition keeps.
 -spec saved(life()) -> saved().
 saved(#life{saved = Saved}) -> Saved.
+
+%% @doc Whether a key in `memory' has a state, here or in its process.
+-spec has_state(life()) -> boolean().
+has_state(#life{saved = {_, _}}) -> true;
+has_state(#life{pid = undefined}) -> false;
+has_state(#life{phase = starting}) -> false;
+has_state(#life{phase = {in_store, _}}) -> false;
+has_state(#life{phase = {ended, _}}) -> false;
+has_state(#life{storage = Storage}) -> Storage =/= deleted.
 
 %% @doc Whether the process has started, and leaves a state.
 -spec is_restartable(life()) -> boolean().
@@ -245,6 +270,8 @@ open_if_idle(Life) ->
 
 %% @doc Takes the next step, if the key does not wait for its process, a timer or a rival.
 -spec advance(order(), spec(), life()) -> life().
+advance(_Order, #{awaits_lease := true} = Spec, Life) ->
+    step(stop, Spec, drop_abandoned(Life));
 advance({serve, _} = Order, Spec, Life) ->
     case awaits_rival(Spec, Life) of
         true -> Life;
@@ -282,19 +309,21 @@ step({serve, Least}, Spec, #life{phase = ready, length = Length} = Life) when Le
     case queue:get(Life#life.queue) of
         {call, _, _, _, _} = Call ->
             run_call(Call, Least, choose_save(Spec, Life), Life#life{batch_began = barrel_p2p_entity_saver:stamp()});
-        {cast, Arrived, Message} = Request ->
-            command({cast, Least, Arrived, Message}, {busy, Request}, drop_first(Life));
-        {delete, _} ->
+        {cast, Arrival, Message} = Request ->
+            command({cast, Least, Arrival, Message}, {busy, Request}, drop_first(Life));
+        {wake, _, Arrival, When} = Request ->
+            command({wake, Least, Arrival, When}, {busy, Request}, drop_first(Life));
+        {delete, _, _} ->
             command({stop, {shutdown, deleted}}, stopping, Life);
-        {_LoadOrAdopt, _} ->
+        _LoadOrAdopt ->
             command({stop, shutdown}, stopping, Life)
     end;
 step({serve, _} = Order, Spec, #life{phase = down} = Before) ->
     Life = drop_abandoned(Before),
     case queue:peek(Life#life.queue) of
-        {value, {delete, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
-        {value, {load, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
-        {value, {adopt, Saved}} -> advance(Order, Spec, adopt(Saved, Spec, drop_first(Life)));
+        {value, {delete, _, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
+        {value, {load, _, _} = Request} -> start_process({in_store, Request}, Spec, drop_first(Life));
+        {value, {adopt, Saved}} -> advance(Order, Spec, recheck(Spec, adopt(Saved, Spec, drop_first(Life))));
         {value, _} -> start_process(starting, Spec, Life);
         empty -> step(start, Spec, Life)
     end;
@@ -325,6 +354,11 @@ adopt(_Saved, _Spec, #life{saved = {changed, _}} = Life) -> Life;
 adopt({initial, _}, _Spec, #life{saved = {initial, _}} = Life) -> Life;
 adopt(Saved, _Spec, Life) -> Life#life{saved = Saved}.
 
+%% Another node has written the key, and may have created it or changed its time.
+recheck(Spec, #life{key = Key} = Life) ->
+    ok = barrel_p2p_entity_waker:set_time(Key, 0, Spec),
+    handle(keep, Spec, Life).
+
 command(Command, Phase, #life{pid = Pid} = Life) ->
     ok = barrel_p2p_entity_server:send(Pid, Command),
     Life#life{phase = Phase, used_at = barrel_p2p_time:now_ms()}.
@@ -336,21 +370,33 @@ start_process(Phase, #{start_timeout := Timeout} = Spec, Life) ->
         error:system_limit -> handle_exit(Phase, system_limit, Spec, Life)
     end.
 
-spawn_process({in_store, {Step, _From}}, Spec, #life{key = Key}) ->
-    {barrel_p2p_entity_server:start_in_store(Step, Spec, Key), undefined};
-spawn_process(starting, #{name := Name} = Spec, #life{key = Key, saved = Saved}) ->
+spawn_process({in_store, {Step, _From, Callers}}, Spec, #life{key = Key}) ->
+    {barrel_p2p_entity_server:start_in_store(Step, Spec, Key, Callers), undefined};
+spawn_process(starting, #{name := Name} = Spec, #life{key = Key, saved = Saved} = Life) ->
     case has_room_for_process() of
         true ->
             Latch = barrel_p2p_entity_latch:new(),
-            Pid = barrel_p2p_entity_server:start_link(Spec, Key, Saved, Latch),
+            {Condition, Callers} = find_cause(queue:peek(Life#life.queue), Spec, Life),
+            Start = #{saved => Saved, latch => Latch, callers => Callers, condition => Condition},
+            Pid = barrel_p2p_entity_server:start_link(Spec, Key, Start),
             ok = barrel_p2p_entity_latch:publish(Name, Key, Pid, Latch),
             {Pid, Latch};
         false ->
             error(system_limit)
     end.
 
+find_cause({value, {call, _, {Callers, _}, _, _}}, _Spec, _Life) -> {always, Callers};
+find_cause({value, {cast, {Callers, _}, _}}, _Spec, _Life) -> {always, Callers};
+find_cause({value, {wake, _, _, if_due}}, #{keep_running := false}, #life{idle = expired}) -> {if_due, []};
+find_cause({value, {wake, _, {Callers, _}, _}}, _Spec, _Life) -> {if_saved, Callers};
+find_cause(_First, #{keep_running := true}, _Life) -> {if_saved, []};
+find_cause(_First, _Spec, _Life) -> {always, []}.
+
 has_room_for_process() ->
-    erlang:system_info(process_count) < ?MAX_PROCESS_SHARE * erlang:system_info(process_limit).
+    uses_less_than(?MAX_PROCESS_SHARE).
+
+uses_less_than(Share) ->
+    erlang:system_info(process_count) < Share * erlang:system_info(process_limit).
 
 %%%===================================================================
 %%% Events
@@ -371,24 +417,35 @@ handle({request, From, load}, _Spec, #life{phase = Phase, length = Length} = Lif
     ok = reply(From, {ok, ok}),
     Life;
 %% The request that has started the key would start it again, for ever.
-handle({request, From, delete_next}, _Spec, #life{phase = starting} = Life) ->
+handle({request, From, {delete_next, _Callers}}, _Spec, #life{phase = starting} = Life) ->
     ok = reply(From, {error, calling_self}),
     Life;
-handle({request, From, delete_next}, _Spec, Life) ->
+handle({request, From, {delete_next, Callers}}, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
-    put_first({delete, none}, Life);
-handle({request, From, delete}, Spec, #life{pid = Pid} = Life) ->
+    put_first({delete, none, Callers}, Life);
+%% Only a test sends this to a kind without `wake_at'.
+handle({request, From, {wake, _, _}}, #{wakes := false}, Life) ->
+    ok = reply(From, {ok, not_due}),
+    Life;
+handle({request, From, {delete, _} = Request}, Spec, #life{pid = Pid} = Life) ->
     case is_stuck(Life) of
         true -> barrel_p2p_entity_server:interrupt(Pid);
         false -> ok
     end,
-    admit(From, delete, Spec, drop_abandoned(Life));
+    admit(From, Request, Spec, drop_abandoned(Life));
 handle({request, From, Request}, Spec, #life{length = Length} = Life) when Length >= ?MAX_QUEUE ->
     admit(From, Request, Spec, drop_abandoned(Life));
 handle({request, From, Request}, Spec, Life) ->
     admit(From, Request, Spec, Life);
 handle({adopt, _} = Request, _Spec, Life) ->
     put_first(Request, Life);
+handle(keep, #{keep_running := true} = Spec, Life) ->
+    start_idle_timer(Spec, Life);
+handle({wake_at, Time}, Spec, #life{key = Key} = Life) ->
+    ok = barrel_p2p_entity_waker:set_time(Key, Time, Spec),
+    Life;
+handle(skipped, _Spec, #life{phase = starting} = Life) ->
+    Life#life{phase = {ended, skipped}};
 handle({done, Outcome}, _Spec, #life{phase = {busy, Request}} = Life) ->
     finish_request(Outcome, caller(Request), await_step(note_success(Life)));
 handle({held, Outcome}, _Spec, #life{phase = {busy, Call}, held = Held} = Life) ->
@@ -415,14 +472,15 @@ handle({gave_up, From}, _Spec, Life) ->
     forget_deferred(From, Life);
 handle({started, Given}, Spec, #life{phase = starting, timer = Timer} = Life) when Timer =/= expired ->
     Ready = Life#life{phase = ready, saved = undefined, storage = Given},
-    Started = keep_running(Spec, cancel_timer(Ready)),
+    Started = maybe_start_idle_timer(queue:peek(Life#life.queue), Spec, cancel_timer(Ready)),
     case Started of
         #life{failure = #{step := start}} -> Started#life{failure = undefined};
         #life{} -> Started
     end;
 handle(changed, _Spec, Life) ->
     Life#life{history = changed};
-handle({deleted, _}, _Spec, Life) ->
+handle({deleted, _}, Spec, #life{key = Key} = Life) ->
+    ok = barrel_p2p_entity_waker:set_time(Key, never, Spec),
     Life#life{storage = deleted};
 handle(paused, _Spec, #life{phase = pausing} = Life) ->
     Life#life{phase = paused};
@@ -454,6 +512,14 @@ handle({timeout, Timer}, #{idle := Idle}, #life{idle = Timer} = Life) ->
     end;
 handle(_Outdated, _Spec, Life) ->
     Life.
+
+maybe_start_idle_timer({value, {wake, _, _, if_due}}, #{keep_running := false} = Spec, #life{length = 1} = Life) ->
+    case uses_less_than(?WAKE_PROCESS_SHARE) of
+        true -> start_idle_timer(Spec, Life);
+        false -> Life
+    end;
+maybe_start_idle_timer(_First, Spec, Life) ->
+    start_idle_timer(Spec, Life).
 
 note_success(#life{storage = new} = Life) ->
     note_success(Life#life{storage = saved});
@@ -505,11 +571,13 @@ admit(From, Request, Spec, #life{key = Key} = Life) ->
     end.
 
 %% A deletion is the remedy for a key that cannot start, and whose queue is full of casts.
-find_limit(delete, #life{length = ?MAX_QUEUE}) ->
+find_limit({delete, _}, #life{length = ?MAX_QUEUE}) ->
     none;
 find_limit(_Request, #life{length = Length}) when Length >= ?MAX_QUEUE ->
     queue;
-find_limit(Request, #life{pid = undefined}) when Request =/= delete ->
+find_limit({delete, _}, _Life) ->
+    none;
+find_limit(_Request, #life{pid = undefined}) ->
     case has_room_for_process() of
         true -> none;
         false -> processes
@@ -517,13 +585,17 @@ find_limit(Request, #life{pid = undefined}) when Request =/= delete ->
 find_limit(_Request, _Life) ->
     none.
 
-to_queued(From, {call, Caller, Depth, Message}) ->
-    {call, From, {Caller, barrel_p2p_entity_saver:stamp()}, Depth, Message};
-to_queued(From, Step) when Step =:= load; Step =:= delete ->
-    {Step, From};
-to_queued(From, {cast, _} = Cast) ->
+to_queued(From, {call, Callers, Depth, Message}) ->
+    {call, From, arrive(Callers), Depth, Message};
+to_queued(From, {wake, Callers, When}) ->
+    {wake, From, arrive(Callers), When};
+to_queued(From, {delete, Callers}) ->
+    {delete, From, Callers};
+to_queued(From, load) ->
+    {load, From, []};
+to_queued(From, {cast, Callers, Message}) ->
     ok = reply(From, {ok, ok}),
-    add_stamp(Cast).
+    {cast, arrive(Callers), Message}.
 
 %% Only casts behind other casts wait for the end of a backoff.
 enqueue(Request, Spec, #life{phase = backoff, length = Length} = Life) when
@@ -533,7 +605,7 @@ enqueue(Request, Spec, #life{phase = backoff, length = Length} = Life) when
 enqueue(Request, Spec, #life{idle = expired, phase = Phase} = Life) when
     Phase =:= ready; Phase =:= pausing; Phase =:= paused
 ->
-    enqueue(Request, Spec, keep_running(Spec, Life));
+    enqueue(Request, Spec, start_idle_timer(Spec, Life));
 enqueue(Request, _Spec, #life{queue = Queue, length = Length} = Life) ->
     Life#life{queue = queue:in(Request, Queue), length = Length + 1}.
 
@@ -560,8 +632,9 @@ current_request(#life{}) -> none.
 
 caller({call, From, _, _, _}) -> From;
 caller({call, From}) -> From;
-caller({delete, From}) -> From;
-caller({load, From}) -> From;
+caller({wake, From, _, _}) -> From;
+caller({delete, From, _}) -> From;
+caller({load, From, _}) -> From;
 caller(_Other) -> none.
 
 reply(From, Result) ->
@@ -593,16 +666,16 @@ report_unanswered(shutdown, Spec, #life{phase = {ended, ordered}, deferred = Def
 report_unanswered(_Reason, _Spec, Life) ->
     Life.
 
-handle_exit({in_store, {load, From}}, Reason, _Spec, Life) when Reason =:= normal; Reason =:= interrupted ->
+handle_exit({in_store, {load, From, _}}, Reason, _Spec, Life) when Reason =:= normal; Reason =:= interrupted ->
     ok = reply(From, {ok, ok}),
     Life;
-handle_exit({in_store, {load, From}}, Reason, Spec, Life) ->
+handle_exit({in_store, {load, From, _}}, Reason, Spec, Life) ->
     ok = reply(From, {error, Reason}),
     count_failure(start, Reason, Spec, Life);
-handle_exit({in_store, {delete, From}}, normal, _Spec, Life) ->
+handle_exit({in_store, {delete, From, _}}, normal, _Spec, Life) ->
     ok = reply(From, {ok, ok}),
     stop_running(Life#life{saved = undefined, failure = undefined, skipped = []});
-handle_exit({in_store, {delete, From}}, Reason, Spec, Life) ->
+handle_exit({in_store, {delete, From, _}}, Reason, Spec, Life) ->
     ok = reply(From, {error, {delete_failed, Reason}}),
     Restored = lists:foldr(fun put_first/2, Life#life{skipped = []}, Life#life.skipped),
     count_failure(delete, Reason, Spec, Restored);
@@ -611,6 +684,16 @@ handle_exit(starting, interrupted, _Spec, Life) ->
     Life;
 handle_exit(starting, Reason, Spec, Life) ->
     fail_start(Reason, Spec, count_failure(start, Reason, Spec, Life));
+handle_exit({ended, skipped}, _Reason, _Spec, Life) ->
+    Stopped = stop_running(Life#life{storage = new, failure = undefined}),
+    case queue:peek(Life#life.queue) of
+        {value, {wake, From, _, _}} -> finish_request({reply, not_due}, From, drop_first(Stopped));
+        _ -> Stopped
+    end;
+handle_exit({ended, none}, Reason, #{keep_running := true} = Spec, #life{storage = Storage} = Life) when
+    Storage =/= deleted
+->
+    plan_restart(Reason, Spec, count_failure(info, Reason, Spec, Life));
 handle_exit({ended, Cause}, Reason, Spec, Life) when is_atom(Cause) ->
     case {barrel_p2p_child_options:is_normal_exit(Reason), Cause} of
         {true, ordered} -> Life;
@@ -671,9 +754,9 @@ recent_failure(#life{failure = #{step := Step, at := At} = Failure}) ->
 %%% Timers
 %%%===================================================================
 
-keep_running(#{idle := infinity}, Life) -> Life#life{idle = never};
-keep_running(#{idle := Ms}, #life{idle = expired} = Life) -> Life#life{idle = start_timer(Ms, Life)};
-keep_running(_Spec, Life) -> Life.
+start_idle_timer(#{idle := infinity}, Life) -> Life#life{idle = never};
+start_idle_timer(#{idle := Ms}, #life{idle = expired} = Life) -> Life#life{idle = start_timer(Ms, Life)};
+start_idle_timer(_Spec, Life) -> Life.
 
 stop_running(#life{idle = Timer} = Life) ->
     ok = cancel(Timer),

@@ -17,15 +17,20 @@
     idle := timeout(),
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
-    partitions := 1..8192
+    partitions := 1..8192,
+    keep_running := boolean(),
+    quorum := barrel_p2p_leader:quorum(),
+    %% the module exports `wake_at'
+    wakes := boolean()
 }.
 
 -define(DEFAULTS, #{
-    idle => 120000,
+    keep_running => false,
     start_timeout => 10000,
     shutdown => 5000,
     partitions => 256
 }).
+-define(IDLE_MS, 120000).
 -define(STORE_REMEDY, <<
     "outside the mode development, say where the states are kept. Set the option store to "
     "{BarrelP2P.EctoStore, Repo} for PostgreSQL, to {raft, Group}, to {map, Name}, "
@@ -64,12 +69,12 @@ require_store(Options) ->
     end.
 
 subject() ->
-    {"barrel_p2p_entity:start_link", [name, module, store, reads | maps:keys(?DEFAULTS)]}.
+    {"barrel_p2p_entity:start_link", [name, module, store, reads, idle, quorum | maps:keys(?DEFAULTS)]}.
 
 check_values(#{name := Name, store := Store} = Given) ->
     Options = Given#{store := barrel_p2p_entity_adapter:substitute(Name, Store)},
-    case barrel_p2p_options:check(subject(), fun(Option) -> is_option(Option, Store) end, Options) of
-        ok -> check_callbacks(adjust_reads(Options));
+    case barrel_p2p_options:check(subject(), fun(Option) -> is_option(Option, Given) end, Options) of
+        ok -> check_callbacks(add_lifetime(adjust_reads(Options)));
         {error, _} = Error -> Error
     end.
 
@@ -79,8 +84,15 @@ adjust_reads(#{reads := confirmed, store := Store} = Options) ->
 adjust_reads(Options) ->
     Options.
 
-is_option({reads, confirmed}, Store) -> barrel_p2p_entity_adapter:default_reads(Store) =:= confirmed;
-is_option(Option, _Store) -> is_option(Option).
+add_lifetime(#{keep_running := true} = Options) ->
+    Options#{idle => infinity, quorum => barrel_p2p_mode:quorum(Options)};
+add_lifetime(Options) ->
+    maps:merge(#{idle => ?IDLE_MS, quorum => none}, Options).
+
+is_option({reads, confirmed}, #{store := Store}) -> barrel_p2p_entity_adapter:default_reads(Store) =:= confirmed;
+is_option({idle, Ms}, #{keep_running := true}) -> Ms =:= infinity;
+is_option({quorum, _} = Option, #{keep_running := true}) -> barrel_p2p_leader:is_option(Option);
+is_option(Option, _Others) -> is_option(Option).
 
 is_option({name, Name}) -> Name =/= default andalso barrel_p2p_rings:is_name(Name);
 is_option({module, Module}) -> is_atom(Module);
@@ -90,16 +102,27 @@ is_option({idle, Ms}) -> Ms =:= infinity orelse is_up_to(Ms, 1 bsl 32 - 1);
 is_option({start_timeout, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
 is_option({shutdown, Ms}) -> is_up_to(Ms, ?MAX_LIMIT_MS);
 is_option({partitions, Size}) -> is_up_to(Size, 8192);
+is_option({keep_running, Keeps}) -> is_boolean(Keeps);
 is_option(_) -> false.
 
 is_up_to(Number, Max) ->
     is_integer(Number) andalso Number > 0 andalso Number =< Max.
 
 check_callbacks(#{module := Module, store := Store} = Options) ->
+    Complete = Options#{wakes => barrel_p2p_callback:exists(Module, wake_at, 2)},
     case {barrel_p2p_callback:require([{Module, init, 2}, {Module, handle_call, 3}]), check_store(Store)} of
-        {ok, ok} -> {ok, Options};
+        {ok, ok} -> check_features(Complete);
         {ok, Error} -> Error;
         {Error, _} -> Error
+    end.
+
+check_features(#{module := Module, store := Store, wakes := Wakes, keep_running := Keeps} = Options) ->
+    Adapter = barrel_p2p_entity_adapter:find(Store),
+    OfModule = [{Module, handle_wake, 1} || Wakes],
+    OfStore = [Adapter:list_callbacks(Feature, Store) || {Feature, true} <- [{wakes, Wakes}, {keys, Keeps}]],
+    case barrel_p2p_callback:require(lists:append([OfModule | OfStore])) of
+        ok -> {ok, Options};
+        {error, _} = Error -> Error
     end.
 
 check_store(Store) ->

@@ -6,7 +6,7 @@
 -module(barrel_p2p_entity_parcel).
 
 %% API
--export([pack/4, open/2, decode/1]).
+-export([pack/4, collect_states/2, open/2, decode/1]).
 
 -export_type([parcel/0, states/0]).
 
@@ -35,9 +35,14 @@ pack(Keys, Asleep, Notes, Spec) ->
     {?FORMAT, Notes#{
         origin => {node(), map_get(started_at, Spec)},
         store => identify_store(Spec),
-        states => maps:fold(fun add_state/3, Asleep, Keys),
+        states => collect_states(Keys, Asleep),
         keys => maps:map(fun(_Key, Life) -> barrel_p2p_entity_key:export(Life) end, Keys)
     }}.
+
+%% @doc Returns the states in `memory' that no process has.
+-spec collect_states(#{key() => barrel_p2p_entity_key:life()}, Asleep :: states()) -> states().
+collect_states(Keys, Asleep) ->
+    maps:fold(fun add_state/3, Asleep, Keys).
 
 add_state(Key, Life, States) ->
     case barrel_p2p_entity_key:saved(Life) of

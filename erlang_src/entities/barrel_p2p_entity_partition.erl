@@ -5,10 +5,13 @@
 %%% of their code, and never blocks. It is a cooperative child of {@link barrel_p2p_child}.
 %%%
 %%% <pre>
-%%%   syncing ---> on_trial ---> confirming ---> serving ---> moving ---> stopped
-%%%                                                 ^            |           |
-%%%                                                 +------------+-----------+
+%%%   leasing ---> syncing ---> on_trial ---> confirming ---> serving ---> moving ---> stopped
+%%%                                                              ^            |           |
+%%%                                                              +------------+-----------+
 %%% </pre>
+%%%
+%%% Only a partition with `keep_running' waits in `leasing', for its {@link barrel_p2p_entity_lease}. If that ends
+%%% later, the mode stays, and the keys have no processes until the next one.
 %%%
 %%% A partition is <em>on trial</em> until an entity of this node has started from a state of its
 %%% predecessor. It starts the keys that ran there. If all fail, so does its own start, and it goes back.
@@ -27,20 +30,30 @@
 
 %% API
 -export([start_link/2, send/4, reload_keys/1]).
+%% For scans
+-export([has_local/1, keep_keys/2, read_states/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
 
 -export_type([request/0]).
 
 -type key() :: barrel_p2p_entity:key().
+-type callers() :: barrel_p2p_entity_trace:callers().
 -type request() ::
-    {call, Caller :: pid(), barrel_p2p_entity_server:depth(), term()}
-    | {cast, term()} | load | delete | delete_next | whereis
-    | {adopt, barrel_p2p_entity_parcel:states()}.
+    {call, callers(), barrel_p2p_entity_server:depth(), term()}
+    | {cast, callers(), term()}
+    | {wake, callers(), if_due | now}
+    | {delete | delete_next, callers()}
+    | load | whereis
+    %% these concern the whole partition
+    | {adopt, barrel_p2p_entity_parcel:states()}
+    | {list_keys, barrel_p2p_entity_page:cursor(), Limit :: pos_integer()}.
 
 -record(state, {
     spec :: barrel_p2p_entity_spec:spec(),
-    mode :: syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
+    index :: non_neg_integer(),
+    mode :: leasing | syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
+    lease = none :: barrel_p2p_entity_lease:lease() | none,
     %% each key is in at most one of these two
     keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
     asleep = #{} :: barrel_p2p_entity_parcel:states(),
@@ -72,10 +85,10 @@
 %%%===================================================================
 
 -spec start_link(barrel_p2p_entity_spec:spec(), Partition :: non_neg_integer()) -> gen_server:start_ret().
-start_link(Spec, _Partition) ->
+start_link(Spec, Partition) ->
     %% each request replaces the record of its key, so an old heap would mostly hold garbage
     Options = [{hibernate_after, ?HIBERNATE_MS}, {spawn_opt, [{fullsweep_after, 0}]}],
-    gen_server:start_link(?MODULE, Spec, Options).
+    gen_server:start_link(?MODULE, {Spec, Partition}, Options).
 
 %% @doc Sends a request that has passed the gate. Asynchronous.
 -spec send(pid(), key(), request(), barrel_p2p_entity_caller:caller()) -> ok.
@@ -85,28 +98,68 @@ send(Partition, Key, Request, Caller) ->
 
 %% @doc Makes the running keys of this node start again, from their store. Runs in the caller.
 -spec reload_keys(barrel_p2p_entity_spec:spec()) -> ok.
-reload_keys(#{name := Name, partitions := Size}) ->
-    Gates = [barrel_p2p_child_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
-    Partitions = [barrel_p2p_child_admission:child(Gate) || {ok, Gate} <- Gates],
-    lists:foreach(fun(Partition) -> gen_server:cast(Partition, restart_keys) end, Partitions).
+reload_keys(#{partitions := Size} = Spec) ->
+    lists:foreach(fun(Index) -> cast_local(Index, restart_keys, Spec) end, lists:seq(0, Size - 1)).
+
+%% @doc Whether this node runs a partition. Runs in the caller.
+-spec has_local(barrel_p2p_entity_spec:spec()) -> boolean().
+has_local(#{partitions := Size} = Spec) ->
+    lists:any(fun(Index) -> find_local(Index, Spec) =/= error end, lists:seq(0, Size - 1)).
+
+%% @doc Gives each of these keys a process, if it belongs to this node and has a state. Asynchronous.
+-spec keep_keys([key()], barrel_p2p_entity_spec:spec()) -> ok.
+keep_keys(Keys, #{partitions := Size} = Spec) ->
+    ByPartition = maps:groups_from_list(fun(Key) -> erlang:phash2(Key, Size) end, Keys),
+    maps:foreach(fun(Index, Some) -> cast_local(Index, {keep, Some}, Spec) end, ByPartition).
+
+%% @doc Returns the states in `memory' that a local partition has outside its processes.
+-spec read_states(Partition :: non_neg_integer(), barrel_p2p_entity_spec:spec()) -> barrel_p2p_entity_parcel:states().
+read_states(Index, Spec) ->
+    case find_local(Index, Spec) of
+        {ok, Partition} -> call_if_running(Partition, states, #{});
+        error -> #{}
+    end.
+
+call_if_running(Partition, Request, Default) ->
+    case gen_server:wait_response(gen_server:send_request(Partition, Request), infinity) of
+        {reply, Reply} -> Reply;
+        {error, _HasExited} -> Default
+    end.
+
+cast_local(Index, Message, Spec) ->
+    case find_local(Index, Spec) of
+        {ok, Partition} -> gen_server:cast(Partition, Message);
+        error -> ok
+    end.
+
+find_local(Index, #{name := Name, partitions := Size}) ->
+    case barrel_p2p_child_admission:find({ring, Name, Size}, Index) of
+        {ok, Gate} -> {ok, barrel_p2p_child_admission:child(Gate)};
+        error -> error
+    end.
 
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
 
--spec init(barrel_p2p_entity_spec:spec()) -> {ok, #state{}} | {stop, term()}.
-init(Spec) ->
+-spec init({barrel_p2p_entity_spec:spec(), non_neg_integer()}) -> {ok, #state{}} | {stop, term()}.
+init({Spec, Index}) ->
     _ = process_flag(trap_exit, true),
     ok = barrel_p2p_entity_spec:ensure_registered(Spec),
     case barrel_p2p_entity_parcel:open(barrel_p2p_child_kept_state:take_over(), Spec) of
-        {ok, #{origin := {From, _}} = Parcel} -> {ok, sync(From, restore(Parcel, add_flags(Spec)))};
-        {error, Reason} -> {stop, {shutdown, Reason}}
+        {ok, Parcel} ->
+            ok = barrel_p2p_entity_waker:add_partition(Index, Spec),
+            {ok, ask_for_lease(restore(Parcel, Index, add_flags(Spec)))};
+        {error, Reason} ->
+            {stop, {shutdown, Reason}}
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 %% From a node of the previous release.
 handle_call({entity, Key, Request}, From, State) ->
-    {noreply, handle_request(Key, Request, {gate, From}, State)};
+    {noreply, handle_request(Key, barrel_p2p_entity_request:from_previous_release(Request), {gate, From}, State)};
+handle_call(states, _From, #state{keys = Keys, asleep = Asleep} = State) ->
+    {reply, barrel_p2p_entity_parcel:collect_states(Keys, Asleep), State};
 handle_call(is_empty, _From, #state{keys = Keys, asleep = Asleep} = State) ->
     {reply, map_size(Keys) + map_size(Asleep) =:= 0, State};
 handle_call(stats, _From, #state{keys = Keys, asleep = Asleep} = State) ->
@@ -118,6 +171,8 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(restart_keys, State) ->
     {noreply, restart_keys(State)};
+handle_cast({keep, Keys}, State) ->
+    {noreply, keep(Keys, State)};
 handle_cast(Message, State) ->
     ok = barrel_p2p_log:report_unexpected(?MODULE, Message),
     {noreply, State}.
@@ -141,6 +196,10 @@ handle_info({{barrel_p2p_entity_key, Key, From}, _Monitor, process, _, _}, State
     {noreply, apply_event(Key, {gave_up, From}, State)};
 handle_info({barrel_p2p_child, Message}, State) ->
     {noreply, handle_runner(Message, State)};
+handle_info({barrel_p2p_grant, _Grant} = Message, #state{lease = Lease} = State) when Lease =/= none ->
+    {noreply, handle_lease(Message, State)};
+handle_info({timeout, _Timer, barrel_p2p_entity_lease} = Message, State) ->
+    {noreply, handle_lease(Message, State)};
 handle_info({timeout, Timer, tick}, #state{timer = Timer} = State) ->
     {noreply, tick(State)};
 handle_info(Message, #state{spec = #{adapter := Adapter} = Spec, mode = Mode, keys = Keys} = State) ->
@@ -154,6 +213,7 @@ handle_info(Message, #state{spec = #{adapter := Adapter} = Spec, mode = Mode, ke
 terminate(_Reason, #state{spec = Spec, pids = Pids} = State) ->
     lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
     #state{keys = Keys, asleep = Asleep} = Stopped = await_exits(State#state{mode = stopped}),
+    ok = barrel_p2p_entity_lease:release(State#state.lease),
     Notes = #{sample => Stopped#state.sample, deleted => Stopped#state.deleted, has_served => Stopped#state.has_served},
     barrel_p2p_child_kept_state:hand_over(barrel_p2p_entity_parcel:pack(Keys, Asleep, Notes, Spec)).
 
@@ -186,6 +246,11 @@ handle_request(_Key, {adopt, States}, Caller, State) ->
     Absorbed = absorb_rival(States, State),
     ok = barrel_p2p_entity_caller:reply(Caller, {ok, ok}),
     Absorbed;
+handle_request(_Key, {list_keys, Cursor, Limit}, Caller, #state{keys = Keys, asleep = Asleep} = State) ->
+    Running = [Key || {Key, Life} <- maps:to_list(Keys), barrel_p2p_entity_key:has_state(Life)],
+    Page = barrel_p2p_entity_page:of_keys(Running ++ maps:keys(Asleep), Cursor, Limit),
+    ok = barrel_p2p_entity_caller:reply(Caller, {ok, Page}),
+    State;
 handle_request(Key, Request, Caller, State) ->
     case barrel_p2p_entity_caller:has_given_up(Caller) of
         true ->
@@ -201,10 +266,10 @@ apply_event(Key, Event, #state{spec = Spec, keys = Keys} = State) ->
             Handled = barrel_p2p_entity_key:handle(Event, Spec, barrel_p2p_entity_key:reclaim(Life)),
             poll_move(advance(Handled, State));
         _ ->
-            apply_event(Key, Event, wake(Key, State))
+            apply_event(Key, Event, add_key(Key, State))
     end.
 
-wake(Key, #state{keys = Keys, asleep = Asleep} = State) ->
+add_key(Key, #state{keys = Keys, asleep = Asleep} = State) ->
     Life = barrel_p2p_entity_key:new(Key, maps:get(Key, Asleep, undefined)),
     State#state{keys = Keys#{Key => Life}, asleep = maps:remove(Key, Asleep)}.
 
@@ -236,6 +301,50 @@ store_stopped(Key, Life, #state{keys = Keys, asleep = Asleep} = State) ->
         _ -> State#state{keys = Keys#{Key := Life}}
     end.
 
+%% Another node may have written any key.
+find_keys(#state{spec = Spec, index = Index, asleep = Asleep} = State) ->
+    ok = barrel_p2p_entity_scan:request(Index, Spec),
+    case Spec of
+        #{keep_running := true, store := memory} -> keep(maps:keys(Asleep) ++ maps:keys(State#state.keys), State);
+        #{} -> State
+    end.
+
+keep(Keys, State) ->
+    lists:foldl(fun(Key, Acc) -> apply_event(Key, keep, Acc) end, State, Keys).
+
+%%%===================================================================
+%%% The lease
+%%%===================================================================
+
+ask_for_lease(#state{spec = Spec, index = Index} = State) ->
+    case barrel_p2p_entity_lease:new(Index, Spec) of
+        none -> sync(State);
+        Lease -> State#state{lease = Lease, spec = Spec#{awaits_lease => true}}
+    end.
+
+handle_lease(Message, #state{lease = Before} = State) ->
+    {Event, Lease} = barrel_p2p_entity_lease:handle_message(Message, Before),
+    apply_lease_event(Event, State#state{lease = Lease}).
+
+apply_lease_event(acquired, #state{spec = Spec, mode = leasing} = State) ->
+    sync(State#state{spec = Spec#{awaits_lease := false}});
+apply_lease_event(acquired, #state{spec = Spec} = State) ->
+    poll_move(advance_all(find_keys(State#state{spec = Spec#{awaits_lease := false}})));
+%% The end of a lease says nothing about the version of this node.
+apply_lease_event(ended, #state{mode = on_trial} = State) ->
+    apply_lease_event(ended, end_trial(State));
+apply_lease_event(ended, #state{spec = Spec} = State) ->
+    ok = barrel_p2p_entity_stats:record_lease_end(Spec),
+    poll_move(advance_all(State#state{spec = Spec#{awaits_lease := true}}));
+apply_lease_event(overdue, #state{pids = Pids} = State) ->
+    lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
+    State;
+%% Calls time out meanwhile, and must leave their queues.
+apply_lease_event(waiting, State) ->
+    advance_all(State);
+apply_lease_event(none, State) ->
+    State.
+
 %%%===================================================================
 %%% Rivals
 %%%===================================================================
@@ -248,7 +357,7 @@ absorb_rival(States, #state{spec = #{adapter := Adapter} = Spec} = State) ->
     end.
 
 restart_keys(#state{keys = Keys} = State) ->
-    maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys).
+    find_keys(maps:fold(fun(Key, _Life, Acc) -> adopt(Key, undefined, Acc) end, State, Keys)).
 
 adopt(Key, Saved, #state{deleted = Deleted} = State) ->
     case lists:member(erlang:phash2(Key), Deleted) of
@@ -273,14 +382,15 @@ add_flags(Spec) ->
         error -> Spec
     end.
 
-restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates} = Parcel, Spec) ->
+restore(#{states := States, keys := Exported, sample := Sample, candidates := Candidates} = Parcel, Index, Spec) ->
     RestoreKey = fun(Key, Export) ->
         Life = barrel_p2p_entity_key:new(Key, maps:get(Key, States, undefined)),
         barrel_p2p_entity_key:restore(Export, Spec, Life)
     end,
     #state{
         spec = Spec,
-        mode = syncing,
+        index = Index,
+        mode = leasing,
         keys = maps:map(RestoreKey, Exported),
         asleep = maps:without(maps:keys(Exported), States),
         sample = Sample,
@@ -289,10 +399,10 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
         candidates = Candidates
     }.
 
-sync(From, #state{spec = #{adapter := Adapter} = Spec} = State) ->
+sync(#state{spec = #{adapter := Adapter} = Spec, origin = {From, _}} = State) ->
     case Adapter:sync(From, Spec) of
         synced -> begin_trial(State);
-        pending -> State
+        pending -> State#state{mode = syncing}
     end.
 
 begin_trial(#state{candidates = Candidates} = State) when map_size(Candidates) =:= 0 ->
@@ -312,8 +422,18 @@ update_sample(Key, #state{keys = Keys, sample = Sample} = State) ->
         false -> State#state{sample = Others}
     end.
 
-note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode, candidates = Candidates} = State) ->
+note_start(Key, {started, Given}, #state{spec = Spec} = State) ->
     ok = barrel_p2p_entity_stats:record_start(Spec),
+    judge_start(Key, Given, State);
+note_start(Key, skipped, State) ->
+    judge_start(Key, new, State);
+%% The other entity may be in a partition that is on trial too.
+note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
+    {noreply, end_trial(State)};
+note_start(_Key, _Event, State) ->
+    {noreply, State}.
+
+judge_start(Key, Given, #state{spec = Spec, mode = Mode, candidates = Candidates} = State) ->
     case {Mode, Given, Candidates} of
         {on_trial, saved, _} ->
             ok = barrel_p2p_entity_trials:record(passed, State#state.origin, Spec),
@@ -322,12 +442,7 @@ note_start(Key, {started, Given}, #state{spec = Spec, mode = Mode, candidates = 
             {noreply, end_trial(State)};
         _ ->
             drop_candidate(Key, missing_in_store, State)
-    end;
-%% The other entity may be in a partition that is on trial too.
-note_start(_Key, start_waits, #state{mode = on_trial} = State) ->
-    {noreply, end_trial(State)};
-note_start(_Key, _Event, State) ->
-    {noreply, State}.
+    end.
 
 %% A store that is unavailable says nothing about this node, and must not make it unready.
 note_exit(Key, {load_failed, Cause} = Reason, #state{mode = on_trial, spec = #{adapter := Adapter}} = State) ->
@@ -359,8 +474,10 @@ handle_runner({probe, Runner}, #state{mode = confirming} = State) ->
     answer_runner(State#state{runner = Runner});
 handle_runner({probe, Runner}, State) ->
     State#state{runner = Runner};
+handle_runner(serve, #state{has_served = false} = State) ->
+    find_keys(handle_runner(serve, State#state{has_served = true}));
 handle_runner(serve, State) ->
-    advance_all(State#state{mode = serving, has_served = true, runner = undefined});
+    advance_all(State#state{mode = serving, runner = undefined});
 handle_runner(access_changed, State) ->
     poll_move(advance_all(State));
 handle_runner({finish, _Kind, Runner}, #state{mode = stopped} = State) ->

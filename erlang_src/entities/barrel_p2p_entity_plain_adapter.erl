@@ -8,13 +8,19 @@
 %% API
 -export([substitute/2]).
 %% Callbacks
--export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
+-export([check/1, traits/1, open/2, start/1, handle_host_message/2, stop/1]).
+-export([list_callbacks/2, list_keys/3, list_wakes/3]).
 -export([sync/2, handle_partition_message/3, handle_rival/1]).
 -export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type action() :: barrel_p2p_entity_adapter:action().
+-type key() :: barrel_p2p_entity:key().
+-type cursor() :: barrel_p2p_entity_page:cursor().
+
+%% Only a write of another node needs a poll to be on time.
+-define(POLL_MS, 1000).
 
 %% @doc See {@link barrel_p2p_entity_adapter:substitute/2}. Gives a module the name of its entities, if it asks for that.
 -spec substitute(Name :: term(), Store :: term()) -> Store :: term().
@@ -36,8 +42,14 @@ check(_Other) ->
 
 %% The name and the argument of a module may change while its database stays.
 -spec traits(store()) -> barrel_p2p_entity_adapter:traits().
-traits(memory) -> #{id => memory, label => memory, on_disk => unnoted};
-traits({Module, _Arg}) -> #{id => module, label => Module, on_disk => unnoted}.
+traits(memory) ->
+    #{id => memory, label => memory, on_disk => unnoted, poll_ms => infinity};
+traits({Module, _Arg} = Store) ->
+    Traits = #{id => module, label => Module, on_disk => unnoted},
+    case barrel_p2p_entity_store:is_isolated(Store) of
+        true -> Traits#{poll_ms => infinity, is_isolated => true};
+        false -> Traits#{poll_ms => ?POLL_MS}
+    end.
 
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().
@@ -76,9 +88,21 @@ sync(_Predecessor, _Spec) ->
 handle_partition_message(_Message, _Running, _Spec) ->
     ignore.
 
--spec stored_keys(store(), timeout()) -> {error, not_a_map}.
-stored_keys(_Store, _Timeout) ->
-    {error, not_a_map}.
+-spec list_callbacks(wakes | keys, store()) -> [mfa()].
+list_callbacks(_Feature, memory) -> [];
+list_callbacks(wakes, {Module, _Arg}) -> [{Module, save, 5}, {Module, list_wakes, 3}];
+list_callbacks(keys, {Module, _Arg}) -> [{Module, list_keys, 3}].
+
+-spec list_keys(cursor(), pos_integer(), spec()) -> barrel_p2p_entity_page:page(key()).
+list_keys(Cursor, Limit, #{backend := memory} = Spec) -> barrel_p2p_entity_memory:list_keys(Cursor, Limit, Spec);
+list_keys(Cursor, Limit, #{backend := Backend}) -> barrel_p2p_entity_store:list_keys(Backend, Cursor, Limit).
+
+-spec list_wakes(barrel_p2p_entity_adapter:wake_query(), cursor(), spec()) ->
+    barrel_p2p_entity_page:page({key(), barrel_p2p_entity_wake:time()}).
+list_wakes({unpolled, Partitions}, Cursor, #{backend := memory} = Spec) ->
+    barrel_p2p_entity_memory:list_wakes(Partitions, Cursor, Spec);
+list_wakes(Query, Cursor, #{backend := Backend}) ->
+    barrel_p2p_entity_store:list_wakes(Backend, Query, Cursor).
 
 -spec list_losses(spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
 list_losses(_Spec, _SinceMs) ->

@@ -38,7 +38,7 @@ handle_loss(#{store := Store}, Cause, _Kept) ->
     Store =/= memory andalso Cause =:= node_gone.
 
 list_casts(#{keys := Keys}) ->
-    [{Key, Cast} || {Key, {_Status, Requests}} <- maps:to_list(Keys), {cast, _} = Cast <- Requests].
+    [{Key, {cast, [], Message}} || {Key, {_Status, Requests}} <- maps:to_list(Keys), {cast, Message} <- Requests].
 
 %% A node that has got a partition, and has not served it, has the same casts as its predecessor. The
 %% winner may have continued from that copy.

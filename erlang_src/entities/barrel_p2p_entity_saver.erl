@@ -18,6 +18,8 @@
 %% Requests
 -export([admit/0, begin_call/1, begin_cast/1, end_request/0, delete_next/0, commit/1]).
 -export([is_in_memory/0, is_initial_in_memory/0, is_deleting/0, has_saved_nothing/1]).
+%% Wakes
+-export([begin_wake/1, read_time/0, save_time/0]).
 %% Batches
 -export([join_batch/0, prepare/1, hold/2, is_batch_due/0, save_batch/0]).
 
@@ -32,6 +34,7 @@
     module := module(),
     backend := memory | {module(), term()},
     reads := confirmed | local,
+    wakes := boolean(),
     notify := fun((event()) -> ok)
 }.
 -type event() ::
@@ -39,6 +42,8 @@
     {saved, Count :: pos_integer()}
     %% with `memory': a callback has changed a state that was `initial'
     | changed
+    %% see {@link barrel_p2p_entity_waker}
+    | {wake_at, barrel_p2p_entity_wake:time()}
     %% `initial': an entity has deleted itself because it is new
     | {deleted, initial | changed}.
 
@@ -55,6 +60,8 @@
     dump = new :: {saved | unsaved, term()} | new,
     history = initial :: initial | changed,
     version :: barrel_p2p_entity_store:version() | undefined,
+    %% the last time that the partition was given, or `off' without `wake_at'
+    time :: barrel_p2p_entity_wake:time() | off,
     %% the states and dumps after the held calls, the last first, and when the first of those began
     held = [] :: [{term(), Dump :: term()}],
     batch_began = 0 :: integer(),
@@ -92,14 +99,23 @@ encode(Dictionary) ->
 
 %% @doc Returns the argument of `init', from the store or from the state of an earlier process.
 -spec load(options(), saved()) -> new | {saved, term()}.
-load(#{key := Key, module := Module, backend := Backend, reads := Reads, notify := Notify}, Saved) ->
-    Saver = read(Saved, #saver{key = Key, module = Module, backend = Backend, reads = Reads, notify = Notify}),
+load(#{key := Key, module := Module, backend := Backend, reads := Reads, notify := Notify} = Options, Saved) ->
+    Time =
+        case Options of
+            #{wakes := true} -> never;
+            #{wakes := false} -> off
+        end,
+    New = #saver{key = Key, module = Module, backend = Backend, reads = Reads, notify = Notify, time = Time},
+    Saver = read(Saved, New),
     ok = update(Saver),
     Saver#saver.dump.
 
+read(undefined, #saver{backend = memory} = Saver) ->
+    Saver;
 read(undefined, #saver{backend = Backend, key = Key} = Saver) ->
     Began = stamp(),
-    {Stored, Version} = barrel_p2p_entity_store:load(Backend, Key),
+    Load = fun() -> barrel_p2p_entity_store:load(Backend, Key) end,
+    {Stored, Version} = barrel_p2p_entity_trace:span(load, #{}, Load),
     Saver#saver{dump = Stored, version = Version, confirmed_at = Began};
 read({History, Bytes}, Saver) ->
     Saver#saver{dump = {saved, binary_to_term(Bytes)}, history = History}.
@@ -113,7 +129,8 @@ note_init(State) ->
 -spec finish_start(State :: term()) -> new | saved.
 finish_start(State) ->
     #saver{dump = Given} = Saver = get(?MODULE),
-    ok = update(finish_start(State, Saver#saver{write = once})),
+    {_Result, Started} = report_time(finish_start(State, Saver#saver{write = once})),
+    ok = update(Started),
     case Given of
         new -> new;
         _ -> saved
@@ -212,6 +229,60 @@ has_saved_nothing(Exit) ->
     barrel_p2p_entity_store:has_saved_nothing((get(?MODULE))#saver.backend, Exit).
 
 %%%===================================================================
+%%% Wakes
+%%%===================================================================
+
+%% @doc Like {@link begin_cast/1}. A store that keeps times also confirms the state with local reads, because
+%% the other side of a netsplit may have had this wake.
+-spec begin_wake(stamp()) -> ok.
+begin_wake(Arrived) ->
+    #saver{backend = Backend, reads = Reads} = Saver = get(?MODULE),
+    case barrel_p2p_entity_store:keeps_times(Backend) of
+        true ->
+            Confirmed = confirm(Saver#saver{reads = confirmed, requested_at = Arrived}),
+            update(Confirmed#saver{reads = Reads, write = repeated});
+        false ->
+            begin_cast(Arrived)
+    end.
+
+%% @doc Returns the time that the last state names, and reports it.
+-spec read_time() -> {ok, barrel_p2p_entity_wake:time()} | {error, Reason :: term()}.
+read_time() ->
+    {Result, Saver} = report_time(get(?MODULE)),
+    ok = update(Saver),
+    Result.
+
+%% @doc Follows a wake that was not due. The store may have another time or an old form of the state, and
+%% would cause that wake again.
+-spec save_time() -> ok.
+save_time() ->
+    #saver{backend = Backend, write = Write} = Saver = get(?MODULE),
+    Saved =
+        case {find_dump(Saver), barrel_p2p_entity_store:keeps_times(Backend)} of
+            {{ok, Dump}, true} -> write_to(Backend, Dump, Saver#saver{write = once});
+            {{ok, Dump}, false} -> write(Dump, Saver#saver{write = once});
+            {error, _} -> Saver
+        end,
+    update(Saved#saver{write = Write}).
+
+report_time(#saver{time = off} = Saver) ->
+    {{ok, never}, Saver};
+report_time(#saver{module = Module, key = Key} = Saver) ->
+    Result =
+        case find_dump(Saver) of
+            {ok, Dump} -> barrel_p2p_entity_wake:read(Module, Key, Dump);
+            error -> {ok, never}
+        end,
+    Time = barrel_p2p_entity_wake:to_time(Result),
+    ok = notify({wake_at, Time}, Saver),
+    {Result, Saver#saver{time = Time}}.
+
+%% What `init' has made for a new key is no state until a request saves it.
+find_dump(#saver{dump = {saved, Dump}}) -> {ok, Dump};
+find_dump(#saver{dump = {unsaved, Dump}, version = Version}) when Version =/= undefined -> {ok, Dump};
+find_dump(#saver{}) -> error.
+
+%%%===================================================================
 %%% Batches
 %%%===================================================================
 
@@ -265,8 +336,8 @@ save_batch() ->
 save_early() ->
     #saver{held = Held} = get(?MODULE),
     ok = save_held(lists:reverse(Held)),
-    #saver{version = Version, confirmed_at = ConfirmedAt} = get(?MODULE),
-    {length(Held), Version, ConfirmedAt}.
+    #saver{version = Version, confirmed_at = ConfirmedAt, time = Time} = get(?MODULE),
+    {length(Held), Version, ConfirmedAt, Time}.
 
 finish_early_save(#saver{early_save = undefined}) ->
     ok;
@@ -276,10 +347,10 @@ finish_early_save(#saver{early_save = Pid, held = Held} = Saver) ->
     case barrel_p2p_entity_early_save:finish(Pid) of
         not_begun ->
             ok;
-        {ok, {Count, Version, ConfirmedAt}} ->
+        {ok, {Count, Version, ConfirmedAt, Time}} ->
             {Later, [{State, Dump} | _]} = lists:split(length(Held) - Count, Held),
             Saved = Finished#saver{held = Later, state = {ok, State}, dump = {saved, Dump}},
-            update(Saved#saver{version = Version, confirmed_at = ConfirmedAt})
+            update(Saved#saver{version = Version, confirmed_at = ConfirmedAt, time = Time})
     end.
 
 %% A state that is too large fails no earlier call.
@@ -340,19 +411,36 @@ dump(State, #saver{module = Module}) ->
 
 write(Dump, #saver{dump = {saved, Dump}} = Saver) ->
     Saver;
-write(Dump, #saver{backend = memory, history = initial} = Saver) ->
+write(Dump, #saver{time = off} = Saver) ->
+    write_change(Dump, Saver);
+%% A save that fails may have taken effect, so the waker must have the earlier of both times meanwhile.
+write(Dump, #saver{module = Module, key = Key, time = Before} = Saver) ->
+    case barrel_p2p_entity_wake:guess(Module, Key, Dump) of
+        Before ->
+            write_change(Dump, Saver);
+        Earlier when Earlier < Before ->
+            ok = notify({wake_at, Earlier}, Saver),
+            write_change(Dump, Saver#saver{time = Earlier});
+        Later ->
+            Written = write_change(Dump, Saver#saver{time = Later}),
+            ok = notify({wake_at, Later}, Saver),
+            Written
+    end.
+
+write_change(Dump, #saver{backend = memory, history = initial} = Saver) ->
     ok = notify(changed, Saver),
     Saver#saver{dump = {saved, Dump}, history = changed};
-write(Dump, #saver{backend = memory} = Saver) ->
+write_change(Dump, #saver{backend = memory} = Saver) ->
     Saver#saver{dump = {saved, Dump}};
-write(Dump, #saver{backend = Backend, dump = {unsaved, Dump}} = Saver) ->
+write_change(Dump, #saver{backend = Backend, dump = {unsaved, Dump}} = Saver) ->
     write_to(barrel_p2p_entity_store:for_initial_state(Backend), Dump, Saver);
-write(Dump, #saver{backend = Backend} = Saver) ->
+write_change(Dump, #saver{backend = Backend} = Saver) ->
     write_to(Backend, Dump, Saver).
 
-write_to(Backend, Dump, #saver{key = Key, version = Version, write = Attempts} = Saver) ->
+write_to(Backend, Dump, #saver{key = Key, version = Version, time = Time, write = Attempts} = Saver) ->
     Began = stamp(),
-    Next = barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Attempts),
+    Save = fun() -> barrel_p2p_entity_store:save(Backend, Key, Dump, Version, Time, Attempts) end,
+    Next = barrel_p2p_entity_trace:span(save, #{}, Save),
     Saver#saver{dump = {saved, Dump}, version = Next, confirmed_at = Began}.
 
 %% A reply is linearizable if the store has had its state at some time since the request arrived.

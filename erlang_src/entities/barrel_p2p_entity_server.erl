@@ -12,15 +12,15 @@
 -behaviour(gen_server).
 
 %% By the partition
--export([start_link/4, start_in_store/3, send/2, interrupt/1]).
+-export([start_link/3, start_in_store/4, send/2, interrupt/1]).
 %% In the caller of the API
 -export([begin_request/2, call_directly/2, delete_after_callback/0]).
 %% Internal
--export([run/3, load/2, delete/3, notify/1]).
+-export([run/3, load/2, delete/4, notify/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, handle_continue/2, terminate/2, format_status/1]).
 
--export_type([command/0, event/0, outcome/0, depth/0, arrival/0]).
+-export_type([command/0, event/0, outcome/0, depth/0, arrival/0, start/0]).
 
 %% The tag of a reply has the form of `gen'.
 -dialyzer(no_improper_lists).
@@ -28,10 +28,18 @@
 %% The number of entities that wait for a request, each in a call to the next.
 -type depth() :: non_neg_integer().
 -type stamp() :: barrel_p2p_entity_saver:stamp().
--type arrival() :: {Caller :: pid(), stamp()}.
+-type callers() :: barrel_p2p_entity_trace:callers().
+-type arrival() :: {callers(), stamp()}.
 -type saved() :: barrel_p2p_entity_saver:saved().
 -type caller() :: barrel_p2p_entity_caller:caller().
 -type call() :: {depth(), caller(), arrival(), Request :: term()}.
+%% `init' runs `if_saved' only for a key that has a state, and `if_due' only if its wake may be due.
+-type start() :: #{
+    saved := saved(),
+    latch := barrel_p2p_entity_latch:latch(),
+    callers := callers(),
+    condition := always | if_saved | if_due
+}.
 -type outcome() :: {reply, term()} | deferred | abandoned | noreply.
 -type command() ::
     %% with `shared', a further call or `save' follows the event `held'
@@ -39,12 +47,15 @@
     | save
     %% close the latch
     | recall
-    | {cast, depth(), Arrived :: stamp(), Request :: term()}
+    | {cast, depth(), arrival(), Request :: term()}
+    | {wake, depth(), arrival(), if_due | now}
     | pause | resume | {stop, Reason :: term()}
     %% the command waits for an empty mailbox, because an entity may send its next step to itself
     | {after_messages, command()}.
 -type event() ::
     {started, new | saved}
+    %% the condition of the start does not hold, and the process exits
+    | skipped
     %% the start has been in a request to another key of its kind for some time
     | start_waits
     | {done, outcome()}
@@ -99,9 +110,8 @@
 %%%===================================================================
 
 %% @doc Starts the process of a key, and does not wait for it.
--spec start_link(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), saved(), barrel_p2p_entity_latch:latch()) ->
-    pid().
-start_link(#{name := Name, module := Module, partitions := Size} = Spec, Key, Saved, Latch) ->
+-spec start_link(barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), start()) -> pid().
+start_link(#{name := Name, module := Module, partitions := Size} = Spec, Key, #{latch := Latch} = Start) ->
     Entity = #entity{
         name = Name,
         key = Key,
@@ -111,15 +121,15 @@ start_link(#{name := Name, module := Module, partitions := Size} = Spec, Key, Sa
         target = {{ring, Name, Size}, erlang:phash2(Key, Size)},
         flags = maps:get(flags, Spec, undefined)
     },
-    Options = (maps:with([module, backend, reads], Spec))#{key => Key, notify => fun ?MODULE:notify/1},
-    proc_lib:spawn_link(?MODULE, run, [Entity, Options, Saved]).
+    Options = (maps:with([module, backend, reads, wakes], Spec))#{key => Key, notify => fun ?MODULE:notify/1},
+    proc_lib:spawn_link(?MODULE, run, [Entity, Options, Start]).
 
 %% @doc Starts a linked process that loads a key from the store or removes it, and then exits with `normal'.
--spec start_in_store(load | delete, barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key()) -> pid().
-start_in_store(load, #{backend := Backend}, Key) ->
+-spec start_in_store(load | delete, barrel_p2p_entity_spec:spec(), barrel_p2p_entity:key(), callers()) -> pid().
+start_in_store(load, #{backend := Backend}, Key, _Callers) ->
     proc_lib:spawn_link(?MODULE, load, [Backend, Key]);
-start_in_store(delete, #{backend := Backend}, Key) ->
-    proc_lib:spawn_link(?MODULE, delete, [Backend, Key, self()]).
+start_in_store(delete, #{backend := Backend}, Key, Callers) ->
+    proc_lib:spawn_link(?MODULE, delete, [Backend, Key, Callers, self()]).
 
 %% @doc Sends a command. After `pause' the process handles only `resume' and `stop'.
 -spec send(pid(), command()) -> ok.
@@ -193,9 +203,9 @@ delete_after_callback() ->
     end.
 
 %% @private
--spec run(#entity{}, barrel_p2p_entity_saver:options(), saved()) -> no_return().
-run(Entity, Options, Saved) ->
-    {ok, State, Action} = init({Entity, Options, Saved}),
+-spec run(#entity{}, barrel_p2p_entity_saver:options(), start()) -> no_return().
+run(Entity, Options, Start) ->
+    {ok, State, Action} = init({Entity, Options, Start}),
     gen_server:enter_loop(?MODULE, [{hibernate_after, ?HIBERNATE_MS}], State, self(), Action).
 
 %% @private
@@ -205,8 +215,9 @@ load(Backend, Key) ->
     ok.
 
 %% @private
--spec delete(barrel_p2p_entity_adapter:backend(), barrel_p2p_entity:key(), Partition :: pid()) -> ok.
-delete(Backend, Key, Partition) ->
+-spec delete(barrel_p2p_entity_adapter:backend(), barrel_p2p_entity:key(), callers(), Partition :: pid()) -> ok.
+delete(Backend, Key, Callers, Partition) ->
+    ok = barrel_p2p_entity_trace:set_callers(Callers),
     ok = barrel_p2p_entity_store:delete(Backend, Key),
     Partition ! {?MODULE, self(), {deleted, changed}},
     ok.
@@ -224,14 +235,16 @@ notify(Event) ->
 
 %% The start also includes `handle_continue' and the messages that `init' has sent to itself. Until
 %% then the state may be a placeholder, and is not saved.
--spec init({#entity{}, barrel_p2p_entity_saver:options(), saved()}) -> {ok, term(), barrel_p2p_entity:action()}.
-init({#entity{name = Name, key = Key, module = Module} = New, Options, Saved}) ->
+-spec init({#entity{}, barrel_p2p_entity_saver:options(), start()}) -> {ok, term(), barrel_p2p_entity:action()}.
+init({#entity{name = Name, key = Key, module = Module} = New, Options, Start}) ->
+    #{saved := Saved, callers := Callers, condition := Condition} = Start,
     Entity = New#entity{pid = self()},
     _ = put('$initial_call', {Module, init, 2}),
-    %% the crash report of a linked process shows the label
-    _ = put('$process_label', {barrel_p2p_entity, barrel_p2p_redact:term(Name), barrel_p2p_redact:term(Key)}),
+    ok = barrel_p2p_entity_trace:set_subject(Name, Key),
+    ok = barrel_p2p_entity_trace:set_callers(Callers),
     ok = update(Entity),
     Given = barrel_p2p_entity_saver:load(Options, Saved),
+    ok = check_condition(Condition, Given),
     {State, Action} =
         case run_callback(init, [Key, Given]) of
             {ok, First} -> {First, infinity};
@@ -245,6 +258,20 @@ init({#entity{name = Name, key = Key, module = Module} = New, Options, Saved}) -
     ok = barrel_p2p_entity_saver:note_init(State),
     self() ! {?MODULE, initialized},
     {ok, State, Action}.
+
+check_condition(always, _Given) ->
+    ok;
+check_condition(if_saved, {saved, _}) ->
+    ok;
+check_condition(_Condition, _Given) ->
+    case barrel_p2p_entity_wake:is_due(barrel_p2p_entity_wake:to_time(barrel_p2p_entity_saver:read_time())) of
+        true ->
+            ok;
+        false ->
+            ok = barrel_p2p_entity_saver:save_time(),
+            ok = notify(skipped),
+            exit(normal)
+    end.
 
 %% For callers that have the pid.
 -spec handle_call(term(), gen_server:from(), term()) -> result().
@@ -277,7 +304,9 @@ handle_info({?MODULE, direct, {_Depth, Caller, _Arrival, _Request} = Call}, Stat
             ok = barrel_p2p_entity_caller:refuse(Caller, not_run),
             keep(State)
     end;
-handle_info({?MODULE, Request}, State) when element(1, Request) =:= call; element(1, Request) =:= cast ->
+handle_info({?MODULE, Request}, State) when
+    element(1, Request) =:= call; element(1, Request) =:= cast; element(1, Request) =:= wake
+->
     Entity = get(?MODULE),
     case barrel_p2p_entity_saver:admit() of
         ok -> handle_command(Request, Entity, State);
@@ -346,7 +375,8 @@ approve(Term) ->
 
 unwrap_message(message, {?MODULE, {call, _Save, {_Depth, _Caller, _Arrival, Request}}}) -> Request;
 unwrap_message(message, {?MODULE, direct, {_Depth, _Caller, _Arrival, Request}}) -> Request;
-unwrap_message(message, {?MODULE, {cast, _Depth, _Arrived, Request}}) -> Request;
+unwrap_message(message, {?MODULE, {cast, _Depth, _Arrival, Request}}) -> Request;
+unwrap_message(message, {?MODULE, {wake, _Depth, _Arrival, _When}}) -> wake;
 unwrap_message(_Item, Value) -> Value.
 
 %% Reports show the label of a process only from OTP 27 on.
@@ -360,12 +390,13 @@ add_key(Status) ->
 %%% Commands
 %%%===================================================================
 
-handle_command({call, Save, {Depth, Caller, {Pid, Arrived}, Request}}, Entity, State) ->
+handle_command({call, Save, {Depth, Caller, {[Pid | _] = Callers, Arrived}, Request}}, Entity, State) ->
     case barrel_p2p_entity_caller:has_given_up(Caller) of
         true ->
             finish_request(abandoned, keep(State));
         false ->
             ok = update(Entity#entity{phase = in_request, depth = Depth}),
+            ok = barrel_p2p_entity_trace:set_callers(Callers),
             ok = barrel_p2p_entity_saver:begin_call(Arrived),
             run_queued_call(Save, Request, make_from(Pid, Caller, Entity), State)
     end;
@@ -377,10 +408,17 @@ handle_command(recall, #entity{latch = Latch}, State) ->
     ok = notify(recalled),
     keep(State);
 %% If the confirmation fails, the partition still has the cast, and runs it after the next load.
-handle_command({cast, Depth, Arrived, Request}, Entity, State) ->
+handle_command({cast, Depth, {Callers, Arrived}, Request}, Entity, State) ->
+    ok = barrel_p2p_entity_trace:set_callers(Callers),
     ok = barrel_p2p_entity_saver:begin_cast(Arrived),
     ok = update(Entity#entity{phase = in_request, depth = Depth}),
     finish_request(noreply, run_cast(Request, State));
+handle_command({wake, Depth, {Callers, Arrived}, When}, Entity, State) ->
+    ok = barrel_p2p_entity_trace:set_callers(Callers),
+    ok = barrel_p2p_entity_saver:begin_wake(Arrived),
+    ok = update(Entity#entity{phase = in_request, depth = Depth}),
+    {Reply, Result} = run_wake(barrel_p2p_entity_saver:read_time(), When, State),
+    finish_request({reply, Reply}, Result);
 %% `handle_continue' has run, and may also have sent a message to this process.
 handle_command(initialized, _Entity, State) ->
     self() ! {?MODULE, started},
@@ -437,6 +475,19 @@ run_cast(Request, State) ->
             end,
             erlang:raise(exit, Exit, Stack)
     end.
+
+run_wake({ok, Time}, When, State) ->
+    Now = barrel_p2p_clock:now(millisecond),
+    case Time =< Now orelse (When =:= now andalso Time =/= never) of
+        true ->
+            Result = apply_result(parse_result(handle_wake, run_callback(handle_wake, [State]))),
+            {{woken, Time, max(0, Now - Time)}, Result};
+        false ->
+            ok = barrel_p2p_entity_saver:save_time(),
+            {not_due, keep(State)}
+    end;
+run_wake({error, Reason}, _When, State) ->
+    {{failed, {wake_at_failed, Reason}}, keep(State)}.
 
 %% `gen_server:reply/2' sends to the alias, so a deferred reply also follows the save.
 make_from(Pid, Caller, #entity{alias = Alias}) ->
@@ -505,12 +556,13 @@ pass_gate(#entity{gate = Gate} = Entity) ->
         _ -> pass_gate(Entity#entity{gate = undefined})
     end.
 
-run_direct_call({Depth, Caller, {Pid, Arrived}, Request}, #entity{latch = Latch} = Entity, State) ->
+run_direct_call({Depth, Caller, {[Pid | _] = Callers, Arrived}, Request}, #entity{latch = Latch} = Entity, State) ->
     case barrel_p2p_entity_caller:has_given_up(Caller) of
         true ->
             finish_direct_call({error, timeout}, Caller, Latch, keep(State));
         false ->
             ok = update(Entity#entity{phase = {in_direct_call, Caller}, depth = Depth}),
+            ok = barrel_p2p_entity_trace:set_callers(Callers),
             ok = barrel_p2p_entity_saver:begin_call(Arrived),
             ok = barrel_p2p_entity_latch:mark_begun(Arrived, Latch),
             {Outcome, Result} = run_call(Request, make_from(Pid, Caller, Entity), State),
@@ -620,7 +672,9 @@ run_and_save(Callback, Message, State) ->
     apply_result(parse_result(Callback, run_callback(Callback, [Message, State]))).
 
 run_callback(Callback, Arguments) ->
-    barrel_p2p_callback:run((get(?MODULE))#entity.module, Callback, Arguments).
+    #entity{module = Module} = get(?MODULE),
+    Run = fun() -> barrel_p2p_callback:run(Module, Callback, Arguments) end,
+    barrel_p2p_entity_trace:span(callback, #{callback => Callback}, Run).
 
 parse_result(_Callback, {noreply, State}) ->
     {noreply, State, infinity};

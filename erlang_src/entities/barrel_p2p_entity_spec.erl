@@ -8,7 +8,7 @@
 %% The entities of this node
 -export([find/1, list/0, register/1, ensure_registered/1, restore/2]).
 %% The shared table
--export([fetch/2, publish/3, start_helper/2]).
+-export([fetch/2, publish/3, start_helper/2, add_helper/2]).
 
 -export_type([spec/0, shared/0]).
 
@@ -22,6 +22,9 @@
     start_timeout := pos_integer(),
     shutdown := pos_integer(),
     partitions := 1..8192,
+    wakes := boolean(),
+    keep_running := boolean(),
+    quorum := barrel_p2p_leader:quorum(),
     pid := Host :: pid(),
     started_at := WallClockMs :: integer(),
     %% implements `barrel_p2p_entity_adapter'
@@ -31,8 +34,11 @@
     handle_loss := fun(),
     counters := barrel_p2p_entity_stats:counters(),
     table := ets:table(),
-    %% only in a partition: the flags of its runner
-    flags => barrel_p2p_child_context:flags()
+    %% Only in a partition: the helpers that it notifies, the flags of its runner, and whether it lacks its lease.
+    waker => pid() | none,
+    scans => [pid()],
+    flags => barrel_p2p_child_context:flags(),
+    awaits_lease => boolean()
 }.
 %% At least the part of a spec that each key has.
 -type shared() :: #{store := barrel_p2p_entity:store(), table := ets:table(), _ => _}.
@@ -93,7 +99,12 @@ start_helper(Module, Spec) ->
     case Module:start_link(Spec) of
         {ok, Pid} ->
             ok = publish(Module, Pid, Spec),
-            publish(helpers, [Pid | fetch(helpers, Spec)], Spec);
+            add_helper(Pid, Spec);
         {error, _} = Error ->
             Error
     end.
+
+%% @doc Makes the host stop a linked process, before the earlier helpers.
+-spec add_helper(pid(), spec()) -> ok.
+add_helper(Pid, Spec) ->
+    publish(helpers, [Pid | fetch(helpers, Spec)], Spec).

@@ -9,9 +9,10 @@
 -export([list/0, specs/0, read/1, count_in_cluster/1]).
 %% Writing
 -export([new_counters/0, record_start/1, record_failure/2, record_refusal/3, emit_counts/1]).
+-export([describe_failure/2, record_scan_failure/3, record_lease_end/1]).
 -export([record_kill/2, log_loss/3, count_loss/3]).
 %% Internal: in a partition, and called by other nodes
--export([summarize/3, count/1]).
+-export([summarize/3, summarize_failures/1, count/1]).
 
 -export_type([counters/0, stats/0, failure/0, step/0]).
 
@@ -19,12 +20,13 @@
 -type key() :: barrel_p2p_entity:key().
 -type counters() :: atomics:atomics_ref().
 %% `info' is any callback outside a request.
--type step() :: start | call | cast | info | terminate | delete.
+-type step() :: start | call | cast | wake | info | terminate | delete.
 %% `failures' counts those in a row. `at' is the monotonic time of the last one. `summary' is the
 %% reason without the data of users.
 -type failure() :: #{
     key := key(), step := step(), reason | summary := binary(), failures := pos_integer(), at := integer()
 }.
+-type facts() :: #{key := key(), step := step(), reason := term(), failures := pos_integer()}.
 %% `idle' counts the states in memory without a process, and `casts' the unfinished casts. `blocking_keys'
 %% have held up a move for 10 s, or their requests for a minute. Both lists are cut to ten.
 -type summary() :: #{
@@ -32,7 +34,8 @@
     failing_keys := [failure()],
     blocking_keys := [key()]
 }.
-%% A summary, and the totals since the entities were started. `refusals' counts `overloaded'.
+%% A summary, and the totals since the entities were started. `refusals' counts `overloaded'. `kept' counts the
+%% processes of a kind with `keep_running'. {@link barrel_p2p_entity_waker} has `wakes' and `late_ms'.
 -type stats() :: #{
     name := barrel_p2p_entity:name(),
     store := Label :: term(),
@@ -41,7 +44,7 @@
     blocking_keys := [key()],
     %% a load or a save has failed in the last minute
     has_store_failed := boolean(),
-    starts | failures | failed_casts | refusals := non_neg_integer()
+    starts | failures | failed_casts | refusals | kept | wakes | late_ms := non_neg_integer()
 }.
 
 -define(TOTALS, [starts, failures, failed_casts, refusals]).
@@ -67,17 +70,27 @@ specs() ->
 
 %% @doc Asks the local partitions. Those that are exiting do not count.
 -spec read(spec()) -> stats().
-read(#{name := Name, partitions := Size, store := Store, adapter := Adapter, counters := Counters}) ->
+read(#{name := Name, partitions := Size, store := Store, adapter := Adapter, counters := Counters} = Spec) ->
     Gates = [barrel_p2p_child_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
     Requests = [gen_server:send_request(barrel_p2p_child_admission:child(Gate), stats) || {ok, Gate} <- Gates],
     Deadline = {abs, barrel_p2p_time:deadline(?REPLY_MS)},
     Responses = [gen_server:receive_response(Request, Deadline) || Request <- Requests],
-    Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [Summary || {reply, Summary} <- Responses]),
+    Summaries = [Summary || {reply, Summary} <- Responses],
+    Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [read_wakes(Spec) | Summaries]),
     Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
     FailedAt = atomics:get(Counters, index(store_failed_at)),
     HasFailed = barrel_p2p_clock:now(second) - FailedAt < ?RECENT_S,
     #{label := Label} = Adapter:traits(Store),
-    maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed}).
+    maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed, kept => count_kept(Sum, Spec)}).
+
+read_wakes(Spec) ->
+    case barrel_p2p_entity_waker:read_stats(Spec, ?REPLY_MS) of
+        {ok, Stats} -> Stats;
+        error -> #{wakes => 0, late_ms => 0}
+    end.
+
+count_kept(#{running := Running}, #{keep_running := true}) -> Running;
+count_kept(_Sum, _Spec) -> 0.
 
 add_summary(Summary, Sum) ->
     maps:merge_with(fun add_values/3, Sum, Summary).
@@ -89,19 +102,21 @@ add_values(_Item, Count, More) -> Count + More.
 -spec summarize([barrel_p2p_entity_key:info()], Idle :: non_neg_integer(), Blocking :: [key()]) -> summary().
 summarize(Infos, Idle, Blocking) ->
     Sum = fun(Item) -> lists:sum([map_get(Item, Info) || Info <- Infos]) end,
-    Failing = [
-        Failure
-     || #{failure := #{failures := Failures} = Failure} <- Infos, barrel_p2p_child_failures:is_failing(Failures)
-    ],
-    #{
+    %% the waker lists those of wakes, because a call that succeeds does not end them
+    Failures = [Failure || #{failure := #{step := Step} = Failure} <- Infos, Step =/= wake],
+    (summarize_failures(Failures))#{
         running => Sum(running),
         idle => Idle,
         queued => Sum(queued),
         casts => Sum(casts),
-        failing => length(Failing),
-        failing_keys => lists:sublist(Failing, ?LISTED),
         blocking_keys => lists:sublist(Blocking, ?LISTED)
     }.
+
+%% @private
+-spec summarize_failures([failure()]) -> #{failing := non_neg_integer(), failing_keys := [failure()]}.
+summarize_failures(Failures) ->
+    Failing = [Failure || #{failures := Count} = Failure <- Failures, barrel_p2p_child_failures:is_failing(Count)],
+    #{failing => length(Failing), failing_keys => lists:sublist(Failing, ?LISTED)}.
 
 %% @doc See {@link barrel_p2p_entity:count/1}.
 -spec count_in_cluster(barrel_p2p_entity:name()) -> non_neg_integer().
@@ -127,7 +142,7 @@ count(Name) ->
 %% @doc Returns the counters for one kind of entities.
 -spec new_counters() -> counters().
 new_counters() ->
-    atomics:new(7, []).
+    atomics:new(8, []).
 
 index(starts) -> 1;
 index(failures) -> 2;
@@ -135,7 +150,8 @@ index(failed_casts) -> 3;
 index(refusals) -> 4;
 index(failure_logged_at) -> 5;
 index(refusal_logged_at) -> 6;
-index(store_failed_at) -> 7.
+index(store_failed_at) -> 7;
+index(lease_logged_at) -> 8.
 
 increment(Counter, #{counters := Counters}) ->
     atomics:add(Counters, index(Counter), 1).
@@ -146,11 +162,9 @@ record_start(Spec) ->
     increment(starts, Spec).
 
 %% @doc Reports a failure of a key, and returns its record.
--spec record_failure(spec(), #{key := key(), step := step(), reason := term(), failures := pos_integer()}) ->
-    failure().
+-spec record_failure(spec(), facts()) -> failure().
 record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Reason, failures := Failures} = Facts) ->
-    Text = barrel_p2p_redact:with_details(fun() -> barrel_p2p_redact:to_text(Reason) end),
-    Summary = barrel_p2p_redact:to_text(barrel_p2p_entity_store:approve_text(map_get(backend, Spec), Reason)),
+    #{reason := Text, summary := Summary} = Failure = describe_failure(Spec, Facts),
     ok = increment(failures, Spec),
     ok = note_store_failure(Reason, Spec),
     Metadata = #{name => Name, key => Key, step => Step, reason => Summary},
@@ -164,7 +178,39 @@ record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Rea
         {false, cast} -> barrel_p2p_log:report(error, "a cast to an entity has failed, and is not repeated", Fields);
         {false, _} -> warn_each_second(failure_logged_at, "an entity has failed", Fields, Spec)
     end,
-    Facts#{reason := Text, summary => Summary, at => barrel_p2p_time:now_ms()}.
+    Failure.
+
+%% @doc Returns the record of a failure, without a report.
+-spec describe_failure(spec(), facts()) -> failure().
+describe_failure(Spec, #{reason := Reason} = Facts) ->
+    Text = barrel_p2p_redact:with_details(fun() -> barrel_p2p_redact:to_text(Reason) end),
+    Facts#{reason := Text, summary => summarize_reason(Reason, Spec), at => barrel_p2p_time:now_ms()}.
+
+summarize_reason(Reason, #{backend := Backend}) ->
+    barrel_p2p_redact:to_text(barrel_p2p_entity_store:approve_text(Backend, Reason)).
+
+%% @doc Reports that the store has not listed its keys. Only the first failure in a row is logged.
+-spec record_scan_failure(spec(), Cause :: term(), Failures :: pos_integer()) -> ok.
+record_scan_failure(#{name := Name} = Spec, Cause, Failures) ->
+    Reason = {load_failed, Cause},
+    ok = note_store_failure(Reason, Spec),
+    case Failures of
+        1 ->
+            Fields = #{entities => Name, reason => summarize_reason(Reason, Spec), remedy => find_remedy(start, Reason, Spec)},
+            barrel_p2p_log:report(warning, "entities cannot search their store, so wakes and kept keys wait", Fields);
+        _ ->
+            ok
+    end.
+
+%% @doc Reports that a partition with `keep_running' has lost its lease.
+-spec record_lease_end(spec()) -> ok.
+record_lease_end(#{name := Name, quorum := Quorum} = Spec) ->
+    Fields = #{
+        entities => Name,
+        quorum => barrel_p2p_quorum:size(Quorum),
+        remedy => <<"restore the connection to that many voters; the keys then start again">>
+    },
+    warn_each_second(lease_logged_at, "the lease of entities has expired, and their keys stop", Fields, Spec).
 
 count_failed_cast(cast, Spec) -> increment(failed_casts, Spec);
 count_failed_cast(_Step, _Spec) -> ok.
@@ -201,6 +247,12 @@ find_remedy(_Step, {save_failed, too_large}) ->
     <<"the store refuses a state of this size; save less with dump/1">>;
 find_remedy(Step, {Kind, _}) when Kind =:= save_failed; Kind =:= load_failed; Step =:= delete ->
     <<"repair the store; the entity then continues by itself">>;
+find_remedy(wake, time_stays_in_past) ->
+    <<"let handle_wake/1 return a state for which wake_at/2 names a later time in milliseconds, or never">>;
+find_remedy(wake, {wake_at_failed, _}) ->
+    <<"let wake_at/2 return milliseconds since 1970 or never for each state, or convert old states in init/2">>;
+find_remedy(info, Reason) when Reason =:= normal; Reason =:= shutdown; element(1, Reason) =:= shutdown ->
+    <<"a key with keep_running starts again after each stop; end it with barrel_p2p_entity:delete/2">>;
 find_remedy(_Step, {bad_return_value, _, _}) ->
     <<"return a result that the callback of a gen_server could return">>;
 find_remedy(_Step, system_limit) ->
@@ -253,7 +305,7 @@ count_loss(#{name := Name, partitions := Size}, Key, Cause) ->
 emit_counts(#{name := Name} = Spec) ->
     case erlang:module_loaded(telemetry) of
         true ->
-            Counts = maps:with([running, idle, queued, failing | ?TOTALS], read(Spec)),
+            Counts = maps:with([running, idle, queued, failing, kept, wakes, late_ms | ?TOTALS], read(Spec)),
             barrel_p2p_telemetry:emit([entity, counts], Counts, #{name => Name});
         false ->
             ok

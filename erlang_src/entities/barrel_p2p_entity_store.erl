@@ -48,11 +48,27 @@
 %%% Before an entity answers from a state that it has not just saved, it confirms that state with the store.
 %%% The optional `read_version(Arg, Key)' returns the version that the key has at some time during that call, or
 %%% `undefined' if it has none. It must not read a cache or a replica. Without it, `load' reads the whole state.
+%%%
+%%% == Listing ==
+%%%
+%%% The optional callbacks below return `{ok, Items, Next}'. The first `Cursor' is `first', and each further one is
+%%% the `Next' of the page before, until that is `done'. They run in other processes than those of the keys.
+%%%
+%%% <ul>
+%%% <li>`list_keys(Arg, Cursor, Limit)' returns at most `Limit' keys. `keep_running' and
+%%% {@link barrel_p2p_entity:stored_keys/2} need it.</li>
+%%% <li>Entities with `wake_at' save with `save(Arg, Key, Saved, Version, Time)'. Keep the `Time' in the same
+%%% row. It is milliseconds since 1970, or `never'.</li>
+%%% <li>They also need `list_wakes(Arg, Until, Cursor)', which each node calls once a second. It returns
+%%% `{Key, Time}' for the times up to `Until', the earliest first, in pages of about 1,000. Give a row the time 0
+%%% if `save/4' has written it last. Its key then saves the true one.</li>
+%%% </ul>
 -module(barrel_p2p_entity_store).
 
 %% Internal: run in the process of a key, and exit on a failure
--export([load/2, save/5, delete/2, delete/3, confirm/4]).
+-export([load/2, save/6, delete/2, delete/3, confirm/4]).
 %% Internal
+-export([list_keys/3, list_wakes/3, keeps_times/1, is_isolated/1]).
 -export([admit/1, for_initial_state/1, unwrap_exit/1, approve_text/2, has_saved_nothing/2, fail/2]).
 
 -export_type([version/0]).
@@ -69,8 +85,14 @@
 -callback read_version(Arg :: term(), barrel_p2p_entity:key()) ->
     {ok, version() | undefined} | {error, Reason :: term()}.
 -callback for_entities(Arg :: term(), barrel_p2p_entity:name()) -> NewArg :: term().
+-callback list_keys(Arg :: term(), Cursor :: first | term(), Limit :: pos_integer()) ->
+    {ok, [barrel_p2p_entity:key()], Next :: done | term()} | {error, Reason :: term()}.
+-callback save(Arg :: term(), barrel_p2p_entity:key(), Saved :: term(), version() | undefined, barrel_p2p_entity:time()) ->
+    {ok, version()} | {error, conflict | term()}.
+-callback list_wakes(Arg :: term(), Until :: non_neg_integer(), Cursor :: first | term()) ->
+    {ok, [{barrel_p2p_entity:key(), Time :: non_neg_integer()}], Next :: done | term()} | {error, Reason :: term()}.
 
--optional_callbacks([read_version/2, for_entities/2]).
+-optional_callbacks([read_version/2, for_entities/2, list_keys/3, save/5, list_wakes/3]).
 
 %% Covers the failover of a database. A state that it never accepts blocks its key for as long.
 -define(REPEAT_MS, 30000).
@@ -91,12 +113,21 @@ load({Module, Arg}, Key) ->
     end.
 
 %% @private With `repeated' a failed save is tried again. The version makes that safe.
--spec save({module(), term()}, barrel_p2p_entity:key(), Saved :: term(), version() | undefined, once | repeated) ->
-    version().
-save({Module, Arg}, Key, Saved, Version, once) ->
-    attempt_save(Module, [Arg, Key, Saved, Version], barrel_p2p_time:now_ms(), 1);
-save({Module, Arg}, Key, Saved, Version, repeated) ->
-    attempt_save(Module, [Arg, Key, Saved, Version], barrel_p2p_time:deadline(?REPEAT_MS), 1).
+-spec save({module(), term()}, barrel_p2p_entity:key(), Saved :: term(), version() | undefined, Time, Attempts) ->
+    version()
+when
+    Time :: barrel_p2p_entity:time() | off,
+    Attempts :: once | repeated.
+save({Module, Arg} = Backend, Key, Saved, Version, Time, Attempts) ->
+    Arguments =
+        case Time =/= off andalso keeps_times(Backend) of
+            true -> [Arg, Key, Saved, Version, Time];
+            false -> [Arg, Key, Saved, Version]
+        end,
+    case Attempts of
+        once -> attempt_save(Module, Arguments, barrel_p2p_time:now_ms(), 1);
+        repeated -> attempt_save(Module, Arguments, barrel_p2p_time:deadline(?REPEAT_MS), 1)
+    end.
 
 attempt_save(Module, Arguments, Deadline, Number) ->
     case {run(Module, save, Arguments), barrel_p2p_time:time_left(Deadline)} of
@@ -159,6 +190,43 @@ compare_loaded(_Module, {ok, Saved, _Loaded}, {saved, Saved}, _Version) -> ok;
 compare_loaded(Module, {ok, _Saved, Loaded}, _Dump, Version) -> compare_version(Module, {ok, Loaded}, Version);
 compare_loaded(Module, not_found, _Dump, Version) -> compare_version(Module, {ok, undefined}, Version);
 compare_loaded(Module, Other, _Dump, _Version) -> {error, find_cause({Module, load}, Other)}.
+
+%% @private Whether the store keeps the time of a wake, and does not derive it from the state.
+-spec keeps_times(memory | {module(), term()}) -> boolean().
+keeps_times(memory) -> false;
+keeps_times({Module, _Arg}) -> erlang:function_exported(Module, save, 5).
+
+%% @private A store of this library exports `is_isolated/1' if it can run in the sandbox of a test.
+-spec is_isolated({module(), term()}) -> boolean().
+is_isolated({Module, Arg}) ->
+    erlang:function_exported(Module, is_isolated, 1) andalso Module:is_isolated(Arg).
+
+%% @private
+-spec list_keys({module(), term()}, barrel_p2p_entity_page:cursor(), Limit :: pos_integer()) ->
+    barrel_p2p_entity_page:page(barrel_p2p_entity:key()).
+list_keys({Module, Arg}, Cursor, Limit) ->
+    case barrel_p2p_callback:require([{Module, list_keys, 3}]) of
+        ok -> list(Module, list_keys, [Arg, Cursor, Limit]);
+        {error, _} = Error -> Error
+    end.
+
+%% @private A store of this library exports `list_without_time/2', because finding those rows costs too much
+%% for a poll.
+-spec list_wakes({module(), term()}, barrel_p2p_entity_adapter:wake_query(), barrel_p2p_entity_page:cursor()) ->
+    barrel_p2p_entity_page:page({barrel_p2p_entity:key(), barrel_p2p_entity:time()}).
+list_wakes({Module, Arg}, {until, Until}, Cursor) ->
+    list(Module, list_wakes, [Arg, Until, Cursor]);
+list_wakes({Module, Arg}, {unpolled, _Partitions}, Cursor) ->
+    case erlang:function_exported(Module, list_without_time, 2) of
+        true -> list(Module, list_without_time, [Arg, Cursor]);
+        false -> {ok, [], done}
+    end.
+
+list(Module, Callback, Arguments) ->
+    case run(Module, Callback, Arguments) of
+        {ok, Items, _Next} = Page when is_list(Items) -> Page;
+        Other -> {error, find_cause({Module, Callback}, Other)}
+    end.
 
 %% @private Returns the reason for callers, from that with which the process of a key has exited.
 -spec unwrap_exit(term()) -> term().

@@ -114,13 +114,13 @@ run_each([{Queue, Key, _} = Id | Ids], Reserved, Options, Outcomes) ->
             Error
     end.
 
-run_job({_, Key, _} = Id, #{run := Run, payload := Payload} = Reminder, #{run := Function} = Options) ->
+run_job({Queue, Key, _} = Id, #{run := Run, payload := Payload} = Reminder, #{run := Function} = Options) ->
     Attempt = barrel_p2p_reminder_attempts:count(maps:get(attempts, Reminder, none)) + 1,
     ScheduledAt = barrel_p2p_cron_owner:scheduled_at(Id, map_get(at, Reminder)),
     Info = #{fence => Run, attempt => Attempt, scheduled_at => ScheduledAt},
     Now = barrel_p2p_clock:now(millisecond),
     Job = Info#{id => Id, sent_at => Now, started => erlang:monotonic_time()},
-    Result = barrel_p2p_job_result:call(Function, [Key, Payload, Info]),
+    Result = barrel_p2p_job_result:call(Queue, Function, [Key, Payload, Info]),
     case store_result(Job, Result, Options) of
         ok -> {ok, to_outcome(Result)};
         {error, no_such_map} -> {error, not_started};

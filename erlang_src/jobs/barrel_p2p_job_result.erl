@@ -8,7 +8,7 @@
 -module(barrel_p2p_job_result).
 
 %% API
--export([call/2, from_exit/1, from_timeout/1]).
+-export([call/3, from_exit/1, from_timeout/1]).
 
 -export_type([result/0, failure/0]).
 
@@ -31,17 +31,20 @@
 -define(REMEDY, <<"remove the cause, or cancel the job">>).
 
 %% @doc Runs a job in the caller. That includes the user's implementations of `Inspect'.
--spec call({module(), atom()}, Arguments :: [term()]) -> result().
-call({Module, Function}, Arguments) ->
-    try apply(Module, Function, Arguments) of
+-spec call(Queue :: term(), {module(), atom()}, Arguments :: [term(), ...]) -> result().
+call(Queue, Function, Arguments) ->
+    try barrel_p2p_job_trace:run(Queue, Function, Arguments) of
         Returned -> from_return(Returned)
     catch
         Kind:Reason:Stacktrace ->
-            Frames = lists:takewhile(fun(Frame) -> element(1, Frame) =/= ?MODULE end, Stacktrace),
+            Frames = lists:takewhile(fun is_of_job/1, Stacktrace),
             Text = format_as_elixir(format_banner, [Kind, Reason, Frames], {Kind, Reason}),
             Failure = describe(Text, Kind, Reason, normalize(Kind, Reason, Frames), Frames),
             {failed, Failure#{stacktrace => format_as_elixir(format_stacktrace, [Frames], Frames)}}
     end.
+
+is_of_job(Frame) ->
+    not lists:member(element(1, Frame), [barrel_p2p_job_trace, barrel_p2p_span]).
 
 %% @doc Returns the result of a job that an exit signal has ended. Runs no user code.
 -spec from_exit(Reason :: term()) -> result().

@@ -18,7 +18,7 @@
 -module(barrel_p2p_leader_lease).
 
 %% API
--export([new/1, attempt/1, request/2, handle_grant/4, propose/2, expiry/1, is_expired/2]).
+-export([new/1, new_without_fence/1, attempt/1, request/2, handle_grant/4, propose/2, expiry/1, is_expired/2]).
 
 -export_type([lease/0, request/0, phase/0, grant/0]).
 
@@ -47,6 +47,11 @@
 -spec new(Attempt :: integer()) -> lease().
 new(Attempt) ->
     #lease{attempt = Attempt}.
+
+%% @doc Like {@link new/1}, but begins in the last phase. Its first term is also `renewed'.
+-spec new_without_fence(Attempt :: integer()) -> lease().
+new_without_fence(Attempt) ->
+    #lease{attempt = Attempt, phase = renew}.
 
 %% @doc Returns the argument of {@link new/1}.
 -spec attempt(lease()) -> integer().
@@ -85,6 +90,8 @@ finish_phase(Expiry, #lease{phase = learn, highest = Highest} = Lease) ->
     {{learned, Highest}, Lease#lease{expiry = Expiry}};
 finish_phase(Expiry, #lease{phase = {store, Fence}} = Lease) ->
     {{acquired, Fence}, Lease#lease{phase = renew, expiry = Expiry}};
+finish_phase(Expiry, #lease{phase = renew, expiry = undefined} = Lease) ->
+    {renewed, Lease#lease{expiry = Expiry}};
 finish_phase(Expiry, #lease{phase = renew, expiry = Before} = Lease) ->
     {renewed, Lease#lease{expiry = max(Expiry, Before)}}.
 

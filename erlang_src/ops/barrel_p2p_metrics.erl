@@ -106,6 +106,8 @@ catalogue() ->
         {barrel_p2p_entity_failures_total, counter, [name], "failed starts, callbacks, saves and deletions"},
         {barrel_p2p_entity_failed_casts_total, counter, [name], "casts that have failed, and are not repeated"},
         {barrel_p2p_entity_refusals_total, counter, [name], "requests that were refused with overloaded"},
+        {barrel_p2p_entity_wakes_total, counter, [name], "runs of handle_wake that were saved"},
+        {barrel_p2p_entity_wake_delay_seconds, gauge, [name], "longest delay of a recent or waiting wake"},
         {barrel_p2p_raft_voters, gauge, [group], "voting servers of a Raft group, healthy or not"},
         {barrel_p2p_raft_majority_spare, gauge, [group], "healthy voters beyond those that a majority needs"},
         {barrel_p2p_reminders, gauge, [state], "pending reminders: stored are those of the cluster, owned those that this node has to fire"},
@@ -360,7 +362,9 @@ entities() ->
         barrel_p2p_entity_starts_total => OfKinds(starts),
         barrel_p2p_entity_failures_total => OfKinds(failures),
         barrel_p2p_entity_failed_casts_total => OfKinds(failed_casts),
-        barrel_p2p_entity_refusals_total => OfKinds(refusals)
+        barrel_p2p_entity_refusals_total => OfKinds(refusals),
+        barrel_p2p_entity_wakes_total => OfKinds(wakes),
+        barrel_p2p_entity_wake_delay_seconds => [{Labels, Ms / 1000} || {Labels, Ms} <- OfKinds(late_ms)]
     }.
 
 raft() ->

@@ -73,6 +73,7 @@ table() ->
         {barrel_p2p_entity_loss_list, accept, 2},
         {barrel_p2p_entity_losses, accept, 2},
         {barrel_p2p_entity_map_survey, describe, 1},
+        {barrel_p2p_raft_listing, run, 4},
         {barrel_p2p_raft_local, status, 1},
         {barrel_p2p_raft_pipeline, run, 3},
         {barrel_p2p_raft_query, run, 4},

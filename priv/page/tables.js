@@ -80,8 +80,10 @@ export function drawTables(frame, rates, shorten) {
     ['Name', '', kind => name(kind.name)],
     ['Store', 'optional faint', kind => name(kind.store)],
     ['Running here', 'number', kind => formatCount(kind.running)],
+    ['Kept running', 'number optional', kind => formatCount(kind.kept)],
     ['Idle', 'number optional', kind => formatCount(kind.idle)],
     ['Queued', 'number optional', kind => formatCount(kind.queued)],
+    ['Wakes late by', 'number optional', kind => kind.wakes + kind.late_ms > 0 ? `${formatCount(kind.late_ms)} ms` : dash()],
     ['Failing', 'number', kind => alarm(kind.failing)],
     ['Failures', 'number optional', kind => formatCount(kind.failures)]
   ]);

@@ -15,6 +15,8 @@ telemetry_test_() ->
         fun a_reminder_is_reported_when_it_fires/0,
         fun entities_report_failures_and_counts/0,
         fun each_attempt_of_a_job_is_reported/0,
+        fun the_steps_of_an_entity_are_spans_in_its_process/0,
+        fun a_job_is_a_span_in_its_process/0,
         fun a_handler_that_is_killed_loses_no_other_event/0,
         fun a_handler_that_blocks_delays_nothing_and_the_queue_is_limited/0
     ],
@@ -85,6 +87,45 @@ each_attempt_of_a_job_is_reported() ->
     ?assertMatch(#{kind := throw, error := up, stacktrace := [{?MODULE, fail_once, 3, _}]}, Thrown),
     ok = gen_server:stop(Worker).
 
+the_steps_of_an_entity_are_spans_in_its_process() ->
+    attach_spans(),
+    Store = {test_entity, ets:new(rows, [public])},
+    {ok, Host} = barrel_p2p_entity:start_link(#{name => carts, module => test_entity, store => Store, partitions => 1}),
+    Key = <<"ada">>,
+    Id = barrel_p2p_redact:id(Key),
+    Inspect = {run, fun() -> {self(), logger:get_process_metadata()} end},
+    {Pid, Logged} = barrel_p2p_entity:call(carts, Key, Inspect, infinity),
+    ?assertEqual(#{entities => carts, key => '...', key_id => Id}, Logged),
+    Spans = [next_span(Pid, [entity, Step], stop) || Step <- [load, callback, callback, save]],
+    ?assertMatch([#{name := carts, key_id := Id}, #{callback := init}, #{callback := handle_call}, _], Spans),
+    ?assertExit(_, barrel_p2p_entity:call(carts, Key, {run, fun() -> error({lost, Key}) end}, infinity)),
+    #{details := Details} = Failed = next_span(Pid, [entity, callback], exception),
+    ?assertMatch(#{key := '...', kind := error, reason := {lost, '...'}, stacktrace := [_ | _]}, Failed),
+    ?assertMatch(#{key := Key, reason := {lost, Key}}, Details()),
+    ok = gen_server:stop(Host).
+
+a_job_is_a_span_in_its_process() ->
+    attach_spans(),
+    {ok, Worker} = barrel_p2p_queue:start_link(#{queue => q, run => {?MODULE, fail_once}}),
+    ok = barrel_p2p_queue:add(q, key, {report, self()}),
+    {Pid, Logged} = receive {job, Process, Metadata} -> {Process, Metadata} end,
+    ?assertEqual(#{queue => q, key => key, attempt => 1}, Logged),
+    ?assertMatch(#{queue := q, key := key, attempt := 1, fence := _}, next_span(Pid, [job], stop)),
+    ok = gen_server:stop(Worker).
+
+attach_spans() ->
+    Test = self(),
+    persistent_term:put(telemetry, fun([barrel_p2p | Name], Times, Metadata) -> Test ! {self(), Name, Times, Metadata} end).
+
+%% Returns the metadata of the end. Both events must be the next ones of the process.
+next_span(Pid, Name, End) ->
+    [{Pid, First, Began, #{telemetry_span_context := Context}}, {Pid, Second, Ended, Metadata}] =
+        [receive {Pid, _, _, _} = Event -> Event end || _ <- [start, End]],
+    ?assertEqual({Name ++ [start], Name ++ [End]}, {First, Second}),
+    ?assertMatch({#{system_time := _}, #{duration := _}, #{telemetry_span_context := Context}}, {Began, Ended, Metadata}),
+    Metadata.
+
+fail_once(_Key, {report, Test}, _Info) -> {ok, Test ! {job, self(), logger:get_process_metadata()}};
 fail_once(_Key, {_, _} = Result, _Info) -> Result;
 fail_once(_Key, throw, #{attempt := 1}) -> throw(up);
 fail_once(_Key, _Payload, #{attempt := 1}) -> {error, busy};

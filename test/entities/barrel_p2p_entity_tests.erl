@@ -647,9 +647,6 @@ a_failed_deletion_keeps_the_earlier_casts() ->
 
 each_key_of_a_map_is_listed_once() ->
     ?assertEqual({error, not_running}, barrel_p2p_entity:stored_keys(name)),
-    start(#{}),
-    ?assertEqual({error, not_a_map}, barrel_p2p_entity:stored_keys(name)),
-    stop(),
     {ok, _} = barrel_p2p_map:new(states),
     _ = [ok = barrel_p2p_map:put(states, {idle, Fence}, 1) || Fence <- [1, 2]],
     start(#{store => {map, states}}),

@@ -9,13 +9,16 @@
 -behaviour(barrel_p2p_entity_adapter).
 
 %% Callbacks
--export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
+-export([check/1, traits/1, open/2, start/1, handle_host_message/2, stop/1]).
+-export([list_callbacks/2, list_keys/3, list_wakes/3]).
 -export([sync/2, handle_partition_message/3, handle_rival/1]).
 -export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type action() :: barrel_p2p_entity_adapter:action().
+-type key() :: barrel_p2p_entity:key().
+-type cursor() :: barrel_p2p_entity_page:cursor().
 
 -spec check(term()) -> ok | invalid.
 check({map, Map}) ->
@@ -26,38 +29,20 @@ check({map, Map}) ->
 
 -spec traits(store()) -> barrel_p2p_entity_adapter:traits().
 traits(Store) ->
-    #{id => Store, label => Store, on_disk => noted}.
+    #{id => Store, label => Store, on_disk => noted, poll_ms => infinity}.
 
--spec stored_keys(store(), timeout()) -> {ok, [barrel_p2p_entity:key()]} | {error, term()}.
-stored_keys({map, Map} = Store, Timeout) ->
-    case barrel_p2p_map:await(Map, Timeout) of
-        ok ->
-            ok = barrel_p2p_map_goal:fetch_from_all(barrel_p2p_map_sup:id(Map)),
-            list_keys([Spec || #{store := Same} = Spec <- barrel_p2p_entity_stats:specs(), Same =:= Store]);
-        {error, _} = Error ->
-            Error
-    end.
+-spec list_callbacks(wakes | keys, store()) -> [].
+list_callbacks(_Feature, _Store) ->
+    [].
 
-list_keys([#{store := {map, Map}} = Spec]) ->
-    Damaged = barrel_p2p_entity_map_damage:list_all(Spec),
-    Keys = [Key || Key <- barrel_p2p_entity_map_index:list_keys(Spec), has_state(Key, Spec)],
-    case {barrel_p2p_map:await(Map, 0), barrel_p2p_map_sup:count_hidden(Map)} of
-        {ok, 0} when Damaged =:= unknown -> {error, damaged};
-        {ok, 0} -> {ok, lists:uniq(Keys ++ Damaged)};
-        {ok, _} -> {error, {limit, max_remote_atoms}};
-        {{error, _} = Error, _} -> Error
-    end;
-list_keys([]) ->
-    {error, not_running}.
+-spec list_keys(cursor(), pos_integer(), spec()) -> barrel_p2p_entity_page:page(key()).
+list_keys(Cursor, Limit, Spec) ->
+    barrel_p2p_entity_map_listing:list_keys(Cursor, Limit, Spec).
 
-has_state(Key, Spec) ->
-    case barrel_p2p_entity_map_entries:read(Spec, Key) of
-        {ok, #{live := Live, initial := Initial}} -> lists:any(fun is_state/1, Live ++ Initial);
-        {incomplete, _Versions} -> true
-    end.
-
-is_state(#{content := {state, _}}) -> true;
-is_state(_Version) -> false.
+-spec list_wakes(barrel_p2p_entity_adapter:wake_query(), cursor(), spec()) ->
+    barrel_p2p_entity_page:page({key(), barrel_p2p_entity_wake:time()}).
+list_wakes({unpolled, Partitions}, Cursor, Spec) ->
+    barrel_p2p_entity_map_listing:list_wakes(Partitions, Cursor, Spec).
 
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().
@@ -122,8 +107,8 @@ sync(Predecessor, #{store := {map, Map}} = Spec) ->
 -spec handle_partition_message(term(), map(), spec()) -> synced | {reload, barrel_p2p_entity:key()} | ignore.
 handle_partition_message({barrel_p2p_entity_map_index, prepared}, _Running, _Spec) ->
     synced;
-handle_partition_message({barrel_p2p_entity_map_index, {written, Key}}, Running, _Spec) when
-    is_map_key(Key, Running)
+handle_partition_message({barrel_p2p_entity_map_index, {written, Key}}, Running, Spec) when
+    is_map_key(Key, Running); map_get(wakes, Spec); map_get(keep_running, Spec)
 ->
     {reload, Key};
 handle_partition_message(_Message, _Running, _Spec) ->

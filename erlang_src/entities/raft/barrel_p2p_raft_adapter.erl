@@ -8,13 +8,20 @@
 %% API
 -export([substitute/2]).
 %% Callbacks
--export([check/1, traits/1, stored_keys/2, open/2, start/1, handle_host_message/2, stop/1]).
+-export([check/1, traits/1, open/2, start/1, handle_host_message/2, stop/1]).
+-export([list_callbacks/2, list_keys/3, list_wakes/3]).
 -export([sync/2, handle_partition_message/3, handle_rival/1]).
 -export([is_outage/1, find_remedy/1, list_losses/2]).
 
 -type store() :: barrel_p2p_entity:store().
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type action() :: barrel_p2p_entity_adapter:action().
+-type key() :: barrel_p2p_entity:key().
+-type cursor() :: barrel_p2p_entity_page:cursor().
+
+%% A poll passes over all rows on the leader. Besides moving the horizon, it finds only the last writes of a
+%% former owner that has died before it met this node.
+-define(POLL_MS, 60000).
 
 %% @doc See {@link barrel_p2p_entity_adapter:substitute/2}. Unlike a group, a map serves only one name.
 -spec substitute(Name :: term(), {raft, term()}) -> {raft | map, term()}.
@@ -33,7 +40,7 @@ check({raft, Group}) ->
 
 -spec traits(store()) -> barrel_p2p_entity_adapter:traits().
 traits(Store) ->
-    #{id => Store, label => raft, on_disk => guarded}.
+    #{id => Store, label => raft, on_disk => guarded, poll_ms => ?POLL_MS}.
 
 -spec open(barrel_p2p_entity:name(), barrel_p2p_entity_spec:shared()) ->
     barrel_p2p_entity_adapter:backend().
@@ -86,9 +93,18 @@ sync(_Predecessor, _Spec) ->
 handle_partition_message(_Message, _Running, _Spec) ->
     ignore.
 
--spec stored_keys(store(), timeout()) -> {error, not_a_map}.
-stored_keys(_Store, _Timeout) ->
-    {error, not_a_map}.
+-spec list_callbacks(wakes | keys, store()) -> [].
+list_callbacks(_Feature, _Store) ->
+    [].
+
+-spec list_keys(cursor(), pos_integer(), spec()) -> barrel_p2p_entity_page:page(key()).
+list_keys(Cursor, Limit, #{backend := Backend}) ->
+    barrel_p2p_entity_store:list_keys(Backend, Cursor, Limit).
+
+-spec list_wakes(barrel_p2p_entity_adapter:wake_query(), cursor(), spec()) ->
+    barrel_p2p_entity_page:page({key(), barrel_p2p_entity_wake:time()}).
+list_wakes(Query, Cursor, #{backend := Backend}) ->
+    barrel_p2p_entity_store:list_wakes(Backend, Query, Cursor).
 
 -spec list_losses(spec(), SinceMs :: integer()) -> [barrel_p2p_entity_losses:loss()].
 list_losses(_Spec, _SinceMs) ->

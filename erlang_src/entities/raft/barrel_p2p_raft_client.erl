@@ -13,6 +13,7 @@
 -type command() ::
     barrel_p2p_raft_machine:command()
     | {read, [barrel_p2p_raft_query:read(), ...]}
+    | {list, barrel_p2p_raft_listing:request()}
     | {write, [barrel_p2p_raft_machine:command(), ...]}.
 
 -record(request, {
@@ -70,6 +71,8 @@ send(Route, #request{deadline = Deadline} = Request) ->
 
 call_leader(Route, #request{name = Name, command = {read, Reads}}, Timeout) ->
     barrel_p2p_raft_query:send(Name, Route, Reads, Timeout);
+call_leader(Route, #request{name = Name, command = {list, Listing}}, Timeout) ->
+    barrel_p2p_raft_listing:send(Name, Route, Listing, Timeout);
 call_leader(Route, #request{command = {write, Commands}}, Timeout) ->
     barrel_p2p_raft_pipeline:send(Route, Commands, Timeout);
 call_leader({Leader, Term}, #request{command = Command}, Timeout) ->

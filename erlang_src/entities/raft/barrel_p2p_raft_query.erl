@@ -6,7 +6,7 @@
 -module(barrel_p2p_raft_query).
 
 %% API
--export([send/4]).
+-export([send/4, read_confirmed/4]).
 %% Called by other nodes
 -export([run/4]).
 
@@ -36,10 +36,15 @@ select(version, not_found) -> {ok, undefined}.
 
 %% @private
 -spec run(name(), route(), [read()], timeout()) -> {ok, [answer()]} | {error, term()}.
-run(Name, {Leader, _Term} = Route, Reads, Timeout) ->
-    Answer = fun(Machine) -> answer(Reads, ?REPLY_BYTES, Machine) end,
+run(Name, Route, Reads, Timeout) ->
+    read_confirmed(Name, Route, fun(Machine) -> answer(Reads, ?REPLY_BYTES, Machine) end, Timeout).
+
+%% @doc Applies a function to the current state of the machine. Runs on the node of the leader.
+-spec read_confirmed(name(), route(), fun((barrel_p2p_raft_machine:state()) -> Result), timeout()) ->
+    {ok, Result} | {error, term()}.
+read_confirmed(Name, {Leader, _Term} = Route, Read, Timeout) ->
     case confirm(Name, Route, Timeout) of
-        ok -> barrel_p2p_raft_ra:query(Leader, Answer, Timeout);
+        ok -> barrel_p2p_raft_ra:query(Leader, Read, Timeout);
         {error, _} = Error -> Error
     end.
 

@@ -40,7 +40,7 @@ format_time(Seconds) ->
 %% @doc Returns the rows of {@link entities/2}.
 -spec list() -> [map()].
 list() ->
-    Counts = [running, idle, queued, failing, starts, failures, failed_casts, refusals],
+    Counts = [running, kept, idle, queued, failing, wakes, late_ms, starts, failures, failed_casts, refusals],
     [
         (maps:with(Counts, Stats))#{name => to_text(Name), store => to_text(Store)}
      || #{name := Name, store := Store} = Stats <- barrel_p2p_entity_stats:list()

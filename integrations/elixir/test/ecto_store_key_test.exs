@@ -14,6 +14,7 @@ defmodule BarrelP2P.EctoStore.KeyTest do
           {%{2 => nil, 10 => true}, "%{10=>:true,2=>:nil}"}
         ] do
       assert Key.encode(term, 100) == {:ok, text}
+      assert Key.decode(text) == term
     end
   end
 
@@ -22,6 +23,7 @@ defmodule BarrelP2P.EctoStore.KeyTest do
     pairs = for a <- leaves, b <- leaves, term <- [{a, b}, [a, b], %{a => b}, {{a}, b}], do: term
     terms = leaves ++ pairs
     assert length(Enum.uniq_by(terms, &Key.encode(&1, 100))) == length(terms)
+    for term <- terms, do: assert(Key.decode(elem(Key.encode(term, 100), 1)) == term)
   end
 
   test "other terms and long ones are refused" do

@@ -47,8 +47,12 @@ defmodule BarrelP2P.EctoStoreTest do
       {:ok, _} = Repo.query(statement)
     end
 
-    :ok = EctoStore.Migration.up()
+    :ok = EctoStore.Migration.up(version: 2)
     keys = [42, -7, "ada", "é \"%", :"a b", {:shop, 42}, [1, 2], %{id: 7}]
+    carts = EctoStore.for_entities(Repo, :carts)
+    assert Enum.sort(list_all(&EctoStore.list_keys(carts, &1, 3))) == Enum.sort(keys)
+    untimed = list_all(&EctoStore.list_without_time(carts, &1))
+    assert Enum.sort(untimed) == Enum.sort(for key <- keys, do: {key, 0})
 
     for name <- [:carts, MyApp.Board], key <- keys do
       store = EctoStore.for_entities(Repo, name)
@@ -61,12 +65,74 @@ defmodule BarrelP2P.EctoStoreTest do
     assert Repo.query(others, [:erlang.term_to_binary(:updated)]) == {:ok, %{rows: []}}
   end
 
+  test "wakes are listed by their times, in pages", %{store: store} do
+    {:ok, _} =
+      Repo.query("""
+      INSERT INTO barrel_p2p_entities (name, key, state, wake_at)
+      SELECT ':carts', n::text, '', n % 7 FROM generate_series(1, 2500) AS n
+      """)
+
+    wakes = list_all(&EctoStore.list_wakes(store, 5, &1))
+    assert Enum.sort(wakes) == for(key <- 1..2500, rem(key, 7) <= 5, do: {key, rem(key, 7)})
+    assert wakes == Enum.sort_by(wakes, &elem(&1, 1))
+    assert length(list_all(&EctoStore.list_without_time(store, &1))) == 2500
+  end
+
+  test "shared writes keep their times, and a write without one is found", %{store: store} do
+    save_all = fn versions, times ->
+      saves =
+        for {key, version, time} <- Enum.zip([1..3, versions, times]) do
+          fn -> EctoStore.save(store, key, :state, version, time) end
+        end
+
+      for {:ok, version} <- Task.await_many(share(store, saves), :infinity), do: version
+    end
+
+    inserted = save_all.([:undefined, :undefined, :undefined], [5, :never, 3])
+    assert list_all(&EctoStore.list_wakes(store, 9, &1)) == [{3, 3}, {1, 5}]
+    [_, _, version] = save_all.(inserted, [:never, 8, 10])
+    assert list_all(&EctoStore.list_wakes(store, 9, &1)) == [{2, 8}]
+    assert list_all(&EctoStore.list_without_time(store, &1)) == []
+    {:ok, _} = EctoStore.save(store, 3, :of_older_node, version)
+    assert list_all(&EctoStore.list_without_time(store, &1)) == [{3, 0}]
+  end
+
+  test "a time needs the second migration, whose rollback keeps the states", %{store: store} do
+    {:ok, version} = EctoStore.save(store, :key, :state, :undefined, 1)
+    :ok = EctoStore.Migration.down(version: 2)
+    assert {:error, {:database, text}} = EctoStore.save(store, :key, :next, version, 2)
+    assert text =~ "Migration.up(version: 2)"
+    assert {:ok, _} = EctoStore.save(store, :key, :next, version)
+    assert_raise ArgumentError, fn -> EctoStore.Migration.up(version: 3) end
+  end
+
+  test "a key wakes without a request, also from a row that was saved without a time" do
+    store = EctoStore.for_entities(Repo, :games)
+    turn = &%{turn_ends: System.os_time(:millisecond) + &1, observer: self()}
+    [old, timed, later] = turns = Enum.map([500, 600, 3_600_000], turn)
+    {:ok, _} = EctoStore.save(store, :old, old, :undefined)
+    {:ok, _} = EctoStore.save(store, :later, later, :undefined)
+    {:ok, _} = EctoStore.save(store, :timed, timed, :undefined, timed.turn_ends)
+    start_supervised!(Game)
+
+    for %{turn_ends: time} <- turns -- [later] do
+      assert_receive {:turn_ended, ^time, at}
+      assert at >= time
+    end
+
+    wakes = fn -> list_all(&EctoStore.list_wakes(store, later.turn_ends, &1)) end
+    await(fn -> wakes.() == [{:later, later.turn_ends}] end)
+    await(fn -> :barrel_p2p_entity.whereis(:games, :later) == :undefined end)
+    assert :barrel_p2p_entity.wake(:games, :later) == :ok
+    assert wakes.() == []
+  end
+
   test "the longest name and key fit the index, and a large state its row" do
     text = &binary_part(Base.encode64(:rand.bytes(&1)), 0, &1)
     store = EctoStore.for_entities(Repo, text.(498))
     key = text.(1998)
     state = :rand.bytes(2_000_000)
-    {:ok, version} = EctoStore.save(store, key, state, :undefined)
+    {:ok, version} = EctoStore.save(store, key, state, :undefined, 1)
     assert EctoStore.load(store, key) == {:ok, state, version}
     assert {:error, {:unsupported_key, _}} = EctoStore.load(store, key <> "x")
     assert_raise ArgumentError, fn -> EctoStore.for_entities(Repo, text.(499)) end
@@ -588,6 +654,13 @@ defmodule BarrelP2P.EctoStoreTest do
     end
 
     :sys.replace_state(batcher, &Enum.reduce(1..4, &1, add_request))
+  end
+
+  defp list_all(read_page, cursor \\ :first) do
+    case read_page.(cursor) do
+      {:ok, items, :done} -> items
+      {:ok, items, next} -> items ++ list_all(read_page, next)
+    end
   end
 
   defp await(condition), do: :ok = :barrel_p2p_test_node.await(condition, 30_000)

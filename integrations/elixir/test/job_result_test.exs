@@ -2,10 +2,11 @@
 defmodule BarrelP2P.JobResultTest do
   use ExUnit.Case, async: true
 
-  def fail(message), do: raise(message)
+  def fail(_key, message, _job), do: raise(message)
 
   defp reason(message) do
-    {:failed, %{reason: reason}} = :barrel_p2p_job_result.call({__MODULE__, :fail}, [message])
+    arguments = [:key, message, %{attempt: 1, fence: 1}]
+    {:failed, %{reason: reason}} = :barrel_p2p_job_result.call(:q, {__MODULE__, :fail}, arguments)
     reason
   end
 

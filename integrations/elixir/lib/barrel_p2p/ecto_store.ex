@@ -22,7 +22,7 @@ defmodule BarrelP2P.EctoStore do
 
   @behaviour :barrel_p2p_entity_store
 
-  alias BarrelP2P.EctoStore.{Key, Reader, Table, Writer}
+  alias BarrelP2P.EctoStore.{Key, Lister, Reader, Table, Writer}
 
   @opaque t :: Table.t()
 
@@ -74,10 +74,38 @@ defmodule BarrelP2P.EctoStore do
   end
 
   @impl true
+  @spec save(t(), term(), term(), binary() | :undefined, non_neg_integer() | :never) ::
+          {:ok, binary()} | {:error, term()}
+  def save(table, key, saved, :undefined, time) do
+    write(table, key, {:timed_insert, :erlang.term_to_binary(saved), to_column(time)})
+  end
+
+  def save(table, key, saved, version, time) do
+    write(table, key, {:timed_update, version, :erlang.term_to_binary(saved), to_column(time)})
+  end
+
+  defp to_column(:never), do: nil
+  defp to_column(time), do: time
+
+  @impl true
   @spec delete(t(), term(), binary()) :: :ok | {:error, term()}
   def delete(table, key, version) do
     with {:ok, _version} <- write(table, key, {:delete, version}), do: :ok
   end
+
+  @impl true
+  defdelegate list_keys(table, cursor, limit), to: Lister
+
+  @impl true
+  defdelegate list_wakes(table, until, cursor), to: Lister
+
+  @doc false
+  defdelegate list_without_time(table, cursor), to: Lister
+
+  # In the sandbox, a process without a caller sees the rows of no test.
+  @doc false
+  @spec is_isolated(t()) :: boolean()
+  def is_isolated(table), do: table.sandbox?
 
   # An outage fails all keys at once, and their crash reports would fill the log with states.
   @doc false

@@ -9,6 +9,7 @@ defmodule Repo do
   @codes %{
     "23505" => :unique_violation,
     "40001" => :serialization_failure,
+    "42703" => :undefined_column,
     "42P01" => :undefined_table
   }
 
@@ -68,13 +69,17 @@ defmodule Repo do
 
   # The driver sends a charlist as text, and knows no arrays.
   defp encode(type, values) when is_list(values) do
-    quoted = for value <- values, do: ~s("#{escape(to_text(type, value))}")
-    ~c"{#{Enum.join(quoted, ",")}}"
+    ~c"{#{Enum.map_join(values, ",", &quote_element(type, &1))}}"
   end
 
+  defp encode(_type, nil), do: :null
   defp encode(_type, value), do: value
 
+  defp quote_element(_type, nil), do: "NULL"
+  defp quote_element(type, value), do: ~s("#{escape(to_text(type, value))}")
+
   defp to_text(:_text, text), do: text
+  defp to_text(:_int8, integer), do: Integer.to_string(integer)
   defp to_text(:_uuid, bytes), do: Base.encode16(bytes)
   defp to_text(:_bytea, bytes), do: "\\x" <> Base.encode16(bytes)
 
@@ -84,10 +89,14 @@ defmodule Repo do
   defp pgsql(function, arguments), do: apply(:pgsql, function, arguments)
 
   defp to_values([row | rows]) when is_list(row) do
-    [Enum.map(row, fn {_type, value} -> value end) | to_values(rows)]
+    [Enum.map(row, &decode/1) | to_values(rows)]
   end
 
   defp to_values(_none), do: []
+
+  defp decode({:int8, digits}), do: String.to_integer(digits)
+  defp decode({:bool, flag}), do: flag == "1"
+  defp decode({_type, value}), do: value
 end
 
 defmodule Ecto.Adapters.SQL do

@@ -29,6 +29,51 @@ defmodule BarrelP2P.EctoStore.Key do
       {:error, {:unsupported_key, "use only integers, binaries, atoms, tuples, lists and maps"}}
   end
 
+  @doc "Returns the term of a text that `encode/2` has made."
+  @spec decode(String.t()) :: term()
+  def decode(text) do
+    {term, ""} = parse(text)
+    term
+  end
+
+  defp parse(~s(") <> text) do
+    [escaped, rest] = :binary.split(text, ~s("))
+    {URI.decode(escaped), rest}
+  end
+
+  defp parse(":" <> text) do
+    [escaped | _] = :binary.split(text, [",", "}", "]", "="])
+    {String.to_atom(URI.decode(escaped)), String.replace_prefix(text, escaped, "")}
+  end
+
+  defp parse("{" <> text) do
+    {terms, rest} = parse_items(text, ?}, &parse/1, [])
+    {List.to_tuple(terms), rest}
+  end
+
+  defp parse("[" <> text), do: parse_items(text, ?], &parse/1, [])
+
+  defp parse("%{" <> text) do
+    {pairs, rest} = parse_items(text, ?}, &parse_pair/1, [])
+    {Map.new(pairs), rest}
+  end
+
+  defp parse(text), do: Integer.parse(text)
+
+  defp parse_items(<<last, rest::binary>>, last, _parse, items), do: {Enum.reverse(items), rest}
+  defp parse_items("," <> text, last, parse, items), do: parse_items(text, last, parse, items)
+
+  defp parse_items(text, last, parse, items) do
+    {item, rest} = parse.(text)
+    parse_items(rest, last, parse, [item | items])
+  end
+
+  defp parse_pair(text) do
+    {key, "=>" <> rest} = parse(text)
+    {value, rest} = parse(rest)
+    {{key, value}, rest}
+  end
+
   defp to_text(integer) when is_integer(integer), do: Integer.to_string(integer)
   defp to_text(binary) when is_binary(binary), do: ~s("#{URI.encode(binary, &in_binary?/1)}")
   defp to_text(atom) when is_atom(atom), do: ":" <> URI.encode(Atom.to_string(atom), &in_atom?/1)

@@ -9,6 +9,11 @@ defmodule BarrelP2P.EctoStore.Statements do
   @receipt_seconds 86_400
   # The state of a receipt is its time on the server.
   @now "extract(epoch FROM now())::bigint"
+  # The end of a shared insert. The setting ends with the statement.
+  @in_order """
+  WHERE set_config('lock_timeout', '100ms', true) IS NOT NULL
+  ORDER BY key COLLATE "C" ON CONFLICT DO NOTHING RETURNING version
+  """
 
   @doc "Makes one write, and returns a row if it has. Waits for the lock of its row."
   @spec write_one(Table.t(), Writer.t()) :: Table.statement()
@@ -27,6 +32,20 @@ defmodule BarrelP2P.EctoStore.Statements do
   defp one(:update, table) do
     """
     UPDATE #{table} SET version = $3, state = $5
+    WHERE name = $1 AND key = $2 AND version = $4 RETURNING version
+    """
+  end
+
+  defp one(:timed_insert, table) do
+    add_receipt(table, """
+    INSERT INTO #{table} (name, key, version, state, wake_at, wake_version)
+    VALUES ($1, $2, $3, $4, $5, $3) ON CONFLICT DO NOTHING
+    """)
+  end
+
+  defp one(:timed_update, table) do
+    """
+    UPDATE #{table} SET version = $3, state = $5, wake_at = $6, wake_version = $3
     WHERE name = $1 AND key = $2 AND version = $4 RETURNING version
     """
   end
@@ -50,7 +69,7 @@ defmodule BarrelP2P.EctoStore.Statements do
   deletion skips a locked row. An insert cannot do that. So it takes its keys in order, and fails if
   another transaction is slow to finish with one of them.
   """
-  @spec write_many(Table.t(), :insert | :update | :delete, [Writer.t(), ...]) :: Table.statement()
+  @spec write_many(Table.t(), kind :: atom(), [Writer.t(), ...]) :: Table.statement()
   def write_many(table, kind, writes) do
     # With the name as a constant, old statistics could make PostgreSQL scan all rows that have it.
     rows =
@@ -61,13 +80,19 @@ defmodule BarrelP2P.EctoStore.Statements do
     {many(kind, table.sql_name), Enum.zip_with(rows, & &1)}
   end
 
-  # The setting ends with the statement.
   defp many(:insert, table) do
     add_receipts(table, """
     INSERT INTO #{table} (name, key, version, state)
     SELECT * FROM unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[]) AS w (name, key, version, state)
-    WHERE set_config('lock_timeout', '100ms', true) IS NOT NULL
-    ORDER BY key COLLATE "C" ON CONFLICT DO NOTHING RETURNING version
+    #{@in_order}
+    """)
+  end
+
+  defp many(:timed_insert, table) do
+    add_receipts(table, """
+    INSERT INTO #{table} (name, key, version, state, wake_at, wake_version)
+    SELECT *, version FROM unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[], $5::bigint[])
+    AS w (name, key, version, state, wake_at) #{@in_order}
     """)
   end
 
@@ -78,6 +103,19 @@ defmodule BarrelP2P.EctoStore.Statements do
     """
 
     "UPDATE #{table} AS e SET version = w.version, state = w.state FROM #{match(table, writes)}"
+  end
+
+  defp many(:timed_update, table) do
+    writes = """
+    unnest($1::text[], $2::text[], $3::uuid[], $4::uuid[], $5::bytea[], $6::bigint[])
+    AS w (name, key, version, expected, state, wake_at)
+    """
+
+    """
+    UPDATE #{table} AS e
+    SET version = w.version, state = w.state, wake_at = w.wake_at, wake_version = w.version
+    FROM #{match(table, writes)}
+    """
   end
 
   defp many(:delete, table) do

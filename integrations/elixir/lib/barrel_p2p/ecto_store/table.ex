@@ -7,7 +7,7 @@ defmodule BarrelP2P.EctoStore.Table do
 
   alias BarrelP2P.EctoStore.{Batcher, Limiter}
 
-  @enforce_keys [:repo, :batcher, :sql_name, :entities, :pool_size, :timeout, :sandbox?, :options]
+  @enforce_keys [:repo, :batcher, :sql_name, :entities, :pool_size, :timeout, :sandbox?]
   defstruct @enforce_keys
 
   @type t :: %__MODULE__{
@@ -17,8 +17,7 @@ defmodule BarrelP2P.EctoStore.Table do
           entities: String.t(),
           pool_size: pos_integer(),
           timeout: timeout(),
-          sandbox?: boolean(),
-          options: keyword()
+          sandbox?: boolean()
         }
   @type statement :: {sql :: String.t(), parameters :: list()}
   @type error :: {:error, {:database, String.t()}}
@@ -27,6 +26,8 @@ defmodule BarrelP2P.EctoStore.Table do
   @max_prefix_bytes 63
   # After the restart of a pooler each connection of the pool fails once. A new one may fail too.
   @extra_repeats 3
+  # Ecto would log each state, and Postgrex would repeat a statement without saying so.
+  @options [log: false, checkout_retries: 0]
 
   @doc "Runs in the process that starts the entities. `entities` is the text of their name."
   @spec new(term(), term(), String.t()) :: t()
@@ -41,9 +42,7 @@ defmodule BarrelP2P.EctoStore.Table do
       entities: entities,
       pool_size: Keyword.get(config, :pool_size, 10),
       timeout: Keyword.get(config, :timeout, 15_000),
-      sandbox?: config[:pool] in [Ecto.Adapters.SQL.Sandbox, DBConnection.Ownership],
-      # Ecto would log each state, and Postgrex would repeat a statement without saying so.
-      options: [log: false, checkout_retries: 0] ++ sandbox_options()
+      sandbox?: config[:pool] in [Ecto.Adapters.SQL.Sandbox, DBConnection.Ownership]
     }
   end
 
@@ -62,14 +61,6 @@ defmodule BarrelP2P.EctoStore.Table do
 
       true ->
         :ok
-    end
-  end
-
-  # Entities that a test has started with `start_supervised` use the connection of that test.
-  defp sandbox_options do
-    case Process.get(:"$callers") do
-      [caller | _] -> [caller: caller]
-      _ -> []
     end
   end
 
@@ -152,7 +143,7 @@ defmodule BarrelP2P.EctoStore.Table do
 
   # `Repo.query` would follow a `put_dynamic_repo` in a callback, and save to another database.
   defp send_once(table, {sql, parameters}) do
-    case Ecto.Adapters.SQL.query(table.repo, sql, parameters, table.options) do
+    case Ecto.Adapters.SQL.query(table.repo, sql, parameters, @options) do
       {:ok, %{rows: rows}} -> {:ok, rows}
       # The receipt of a write exists, so the statement has changed no row.
       {:error, %{postgres: %{code: :unique_violation}}} -> {:ok, []}
@@ -177,6 +168,11 @@ defmodule BarrelP2P.EctoStore.Table do
   defp explain(table, %{postgres: %{code: :undefined_table}}) do
     "the table #{table.sql_name} does not exist; add a migration that calls " <>
       "BarrelP2P.EctoStore.Migration.up(), and run it with the prefix of the store"
+  end
+
+  defp explain(table, %{postgres: %{code: :undefined_column}}) do
+    "the table #{table.sql_name} lacks the columns for wake_at; add a migration that calls " <>
+      "BarrelP2P.EctoStore.Migration.up(version: 2), and run it with the prefix of the store"
   end
 
   # These texts are logged. The detail of an error of PostgreSQL can quote the row, and other

@@ -26,6 +26,8 @@ defmodule BarrelP2P.EctoStore.Writer do
   @type change ::
           {:insert, state :: binary()}
           | {:update, expected :: binary(), state :: binary()}
+          | {:timed_insert, state :: binary(), wake_at :: integer() | nil}
+          | {:timed_update, expected :: binary(), state :: binary(), wake_at :: integer() | nil}
           | {:delete, expected :: binary()}
   @typedoc "Each `unanswered` send may have taken effect, or may still do so."
   @type t :: %{
@@ -89,9 +91,9 @@ defmodule BarrelP2P.EctoStore.Writer do
 
   defp lane(write), do: {__MODULE__, elem(write.change, 0)}
 
-  defp measure(%{key: key, change: {:insert, state}}), do: byte_size(key) + byte_size(state)
-  defp measure(%{key: key, change: {:update, _, state}}), do: byte_size(key) + byte_size(state)
-  defp measure(%{key: key, change: {:delete, _expected}}), do: byte_size(key)
+  defp measure(%{key: key, change: change}) do
+    IO.iodata_length([key | Enum.filter(Tuple.to_list(change), &is_binary/1)])
+  end
 
   @impl true
   def send_batch(table, kind, [write]) do
@@ -139,7 +141,7 @@ defmodule BarrelP2P.EctoStore.Writer do
   end
 
   # The writes have succeeded, also if this fails.
-  defp clean_up(:update, _table, _saved), do: :ok
+  defp clean_up(kind, _table, _saved) when kind in [:update, :timed_update], do: :ok
 
   defp clean_up(_kind, table, saved) do
     closed = for %{unanswered: 0, version: version} <- saved, do: version
