@@ -118,7 +118,6 @@
 
 %% Bounds the memory of a key that is slower than its callers.
 -define(MAX_QUEUE, 10000).
--define(BACKOFF, {100, 30000}).
 %% A process may crash again and again before it reads a request. After this many, the calls fail.
 -define(MAX_RESTARTS, 10).
 %% Failures that are further apart are not in a row.
@@ -730,8 +729,8 @@ plan_restart(_Reason, _Spec, Life) ->
 
 back_off(#life{length = 0, idle = expired} = Life) ->
     set_timer(?FORGET_MS, Life#life{phase = backoff});
-back_off(#life{failure = #{failures := Failures}} = Life) ->
-    set_timer(barrel_p2p_backoff:delay(Failures, ?BACKOFF), Life#life{phase = backoff}).
+back_off(#life{failure = #{failures := Failures, backoff := Limits}} = Life) ->
+    set_timer(barrel_p2p_backoff:delay(Failures, Limits), Life#life{phase = backoff}).
 
 count_failure(Step, Reason, Spec, #life{key = Key} = Life) ->
     Failures =

@@ -22,9 +22,14 @@
 %% `info' is any callback outside a request.
 -type step() :: start | call | cast | wake | info | terminate | delete.
 %% `failures' counts those in a row. `at' is the monotonic time of the last one. `summary' is the
-%% reason without the data of users.
+%% reason without the data of users. `backoff' has the limits for the next attempt.
 -type failure() :: #{
-    key := key(), step := step(), reason | summary := binary(), failures := pos_integer(), at := integer()
+    key := key(),
+    step := step(),
+    reason | summary := binary(),
+    failures := pos_integer(),
+    at := integer(),
+    backoff := barrel_p2p_backoff:limits()
 }.
 -type facts() :: #{key := key(), step := step(), reason := term(), failures := pos_integer()}.
 %% `idle' counts the states in memory without a process, and `casts' the unfinished casts. `blocking_keys'
@@ -51,6 +56,9 @@
 -define(LISTED, 10).
 -define(RECENT_S, 60).
 -define(REPLY_MS, 5000).
+-define(BACKOFF, {100, 30000}).
+%% No request reports the end of an outage to a wake or a kept key.
+-define(STORE_BACKOFF, {100, 5000}).
 
 -define(CRASH_REMEDY, "see the crash report; the key continues from its last finished callback").
 
@@ -184,7 +192,14 @@ record_failure(#{name := Name} = Spec, #{key := Key, step := Step, reason := Rea
 -spec describe_failure(spec(), facts()) -> failure().
 describe_failure(Spec, #{reason := Reason} = Facts) ->
     Text = barrel_p2p_redact:with_details(fun() -> barrel_p2p_redact:to_text(Reason) end),
-    Facts#{reason := Text, summary => summarize_reason(Reason, Spec), at => barrel_p2p_time:now_ms()}.
+    Summary = summarize_reason(Reason, Spec),
+    Facts#{reason := Text, summary => Summary, at => barrel_p2p_time:now_ms(), backoff => choose_backoff(Reason)}.
+
+choose_backoff({start_failed, Cause}) -> choose_backoff(Cause);
+choose_backoff({Kind, _}) when Kind =:= load_failed; Kind =:= save_failed; Kind =:= delete_failed -> ?STORE_BACKOFF;
+%% a load that hangs ends in this way
+choose_backoff(timeout) -> ?STORE_BACKOFF;
+choose_backoff(_Reason) -> ?BACKOFF.
 
 summarize_reason(Reason, #{backend := Backend}) ->
     barrel_p2p_redact:to_text(barrel_p2p_entity_store:approve_text(Backend, Reason)).

@@ -39,6 +39,8 @@
     check_database,
     check_memory,
     check_children,
+    check_wakes,
+    check_connectors,
     check_map,
     check_runs,
     check_jobs,

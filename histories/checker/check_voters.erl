@@ -518,7 +518,8 @@ list_used(Ms, #history{lives = Lives}) ->
     disks([Life || #life{ready = Ready} = Life <- Lives, Ready =< Ms]).
 
 needs_voters(History) ->
-    lists:any(fun(Feature) -> check_history:has(Feature, History) end, ?NEEDS_VOTERS).
+    lists:any(fun(Feature) -> check_history:has(Feature, History) end, ?NEEDS_VOTERS) orelse
+        check_unasked:has_connectors(History).
 
 %%%===================================================================
 %%% The end of a phase

@@ -135,9 +135,9 @@ choose_hosts(_Founding, Size, Needs) ->
     end.
 
 choose_features(Size, Founding, Needs) ->
-    Work = history_plan:features() -- [merge, no_persist, cron, sleep, partial_mesh, pods],
+    Work = history_plan:features() -- [merge, no_persist, cron, timers, connectors, sleep, partial_mesh, pods],
     Stores = sample(2, [map_entities, map_entities, raft_entities, database_entities, jobs, map]),
-    Needed = [Need || Need <- Needs, lists:member(Need, [large, cron | Work])],
+    Needed = [Need || Need <- Needs, lists:member(Need, [large, cron, timers, connectors | Work])],
     Chosen = lists:usort(Needed ++ Stores ++ sample(pick([1, 3, 6]), Work)),
     Allowed =
         case lists:member(no_raft, Needs) of
@@ -146,7 +146,8 @@ choose_features(Size, Founding, Needs) ->
         end,
     Options = lists:flatmap(fun choose_options/1, [Founding, {size, Size} | Allowed]),
     Unwanted = [merge || no_merge <- Needs],
-    lists:usort(Allowed ++ (Options -- Unwanted) ++ pick([[], [], [], [], [], [], [large]])).
+    Unasked = pick([[], [timers], [connectors], [timers, connectors]]),
+    lists:usort(Allowed ++ (Options -- Unwanted) ++ Unasked ++ pick([[], [], [], [], [], [], [large]])).
 
 choose_options(jobs) -> pick([[], [cron], [cron]]);
 %% With jobs, the nodes still need their disks and voters.

@@ -33,7 +33,7 @@
 
 -spec features() -> [shop:feature()].
 features() ->
-    Work = [merge, map, no_persist, jobs, cron, reminders, messages, groups, names, streams],
+    Work = [merge, map, no_persist, jobs, cron, reminders, messages, groups, names, streams, timers, connectors],
     shop_lists:kinds() ++ Work ++ [sleep, partial_mesh, pods].
 
 %% @doc The steps whose arguments are one or more hosts.

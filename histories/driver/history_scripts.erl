@@ -23,7 +23,7 @@ list() ->
         %% `doctor' must name these faults when they have lasted 25 s
         {[], single, [full_disk, pause, revocation]},
         {[], single, [clock_jump, late_removals]},
-        {OnBothSides, single, [long_cut]},
+        {[map_entities, database_entities, timers, connectors | OnBothSides], single, [long_cut]},
         {[], single, [late_cancel, fault_in_short_jobs, recurring_crash]},
         %% these two have many heals, at which `ra' has a known crash
         {[no_raft], single, [busy_minority, paused_leader]},

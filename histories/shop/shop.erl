@@ -16,7 +16,7 @@
 
 -type feature() ::
     shop_lists:kind() | merge | map | no_persist | jobs | cron | reminders | messages | groups | names
-    | streams | sleep | partial_mesh | pods.
+    | streams | timers | connectors | sleep | partial_mesh | pods.
 
 -type version() :: current | released | client | init_crashes | continue_crashes | init_hangs.
 %% `released' runs on the last release of the library. A `client' sends requests, but has no children,
@@ -119,6 +119,10 @@ basic_children(_Feature) ->
 
 workers(jobs) ->
     [shop_jobs:child_spec()];
+workers(timers) ->
+    shop_timers:child_specs();
+workers(connectors) ->
+    shop_connectors:child_specs();
 workers(reminders) ->
     [#{id => reminders, start => {shop_reminders, start_link, []}, type => supervisor}];
 workers(Feature) ->

@@ -156,6 +156,8 @@ request(reminders) -> fun shop_reminders:request/0;
 request(messages) -> fun shop_messages:request/0;
 request(groups) -> fun shop_groups:request/0;
 request(names) -> shop:pick([fun shop_names:request/0, fun shop_sales:visit/0]);
+request(timers) -> fun shop_timers:request/0;
+request(connectors) -> fun shop_connectors:request/0;
 request(streams) -> fun shop_streams:request/0;
 request(Feature) ->
     case lists:member(Feature, shop_lists:kinds()) of

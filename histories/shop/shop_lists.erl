@@ -12,6 +12,8 @@
 -export([kinds/0, keys/1, all/0, large/0, is_entity/1, child_spec/1, call/2]).
 -export([request/1, add/2, order/1, read_and_update/1, update_twice/1]).
 -export([keep_busy/0, keep_singleton_busy/0, resign/0, read_all/1]).
+%% For the timers and connectors
+-export([stores/0, companion_name/2, companion_spec/3, call_companion/3]).
 %% For the processes that have the lists
 -export([apply_request/3, padding/1, summarize/1]).
 
@@ -25,6 +27,7 @@
 -type work() :: none | nested | {sleep, Ms :: pos_integer()}.
 
 -define(IS_SINGLETON(Kind), (Kind =:= singleton orelse Kind =:= plain_singleton)).
+-define(DATABASE, {'Elixir.BarrelP2P.EctoStore', 'Elixir.Shop.Repo'}).
 -define(ENTITIES, 16).
 %% The keys of the large entities. In a map they fill a dozen chunks of a sync, and in Raft two updates
 %% of each make a snapshot due.
@@ -33,6 +36,7 @@
 -define(MAP_PADDING_BYTES, 8000).
 -define(RAFT_PADDING_BYTES, 24000).
 -define(ENTITY_PARTITIONS, 16).
+-define(COMPANION_PARTITIONS, 6).
 -define(RING_PARTITIONS, 6).
 -define(CALL_MS, 30000).
 %% About the time between two requests to a key, so that requests race with idle stops.
@@ -96,13 +100,39 @@ child_spec(map_entities) ->
 child_spec(memory_entities) ->
     entity_spec(#{name => memory_entities, store => memory, idle => ?IDLE_MS});
 child_spec(database_entities) ->
-    entity_spec(#{name => database_entities, store => {'Elixir.BarrelP2P.EctoStore', 'Elixir.Shop.Repo'}});
+    entity_spec(#{name => database_entities, store => ?DATABASE});
 child_spec(raft_entities) ->
     entity_spec(#{name => raft_entities, store => {raft, shop}}).
 
 entity_spec(Options) ->
     Defaults = #{module => shop_entity, partitions => ?ENTITY_PARTITIONS},
     barrel_p2p_entity:child_spec(maps:merge(Defaults, Options)).
+
+%% @doc Returns the kinds of entities whose store also has the timers and connectors. The previous release has neither.
+-spec stores() -> [kind()].
+stores() ->
+    [Kind || shop:setting(build) =:= current, Kind <- kinds(), is_entity(Kind), shop:has(Kind)].
+
+%% @doc Returns the name of the timers or connectors in the store of a kind.
+-spec companion_name(kind(), timers | connectors) -> atom().
+companion_name(Kind, Feature) ->
+    list_to_atom(lists:concat([Kind, "_", Feature])).
+
+-spec companion_spec(kind(), timers | connectors, Options :: map()) -> supervisor:child_spec().
+companion_spec(Kind, Feature, Options) ->
+    Name = companion_name(Kind, Feature),
+    Store =
+        case Kind of
+            map_entities -> {map, Name};
+            raft_entities -> {raft, shop};
+            database_entities -> ?DATABASE;
+            memory_entities -> memory
+        end,
+    barrel_p2p_entity:child_spec(Options#{name => Name, store => Store, partitions => ?COMPANION_PARTITIONS}).
+
+-spec call_companion(timers | connectors, {kind(), term()}, Request :: term()) -> term().
+call_companion(Feature, {Kind, _} = Key, Request) ->
+    barrel_p2p_entity:call(companion_name(Kind, Feature), Key, Request, ?CALL_MS).
 
 %% @doc Sends a random request to a list or a counter of this kind.
 -spec request(kind()) -> ok.

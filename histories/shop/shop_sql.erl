@@ -12,9 +12,11 @@
 
 -export_type([table/0, statement/0, result/0]).
 
--opaque table() :: #{id() => {State :: binary(), Version :: binary()}}.
--type id() :: {Name :: binary(), Key :: binary()} | {receipt, Version :: binary()}.
--type statement() :: atom() | {shared, insert | update | delete}.
+-opaque table() :: #{id() => {State :: binary(), Version :: binary()} | wake()}.
+%% The columns `wake_at' and `wake_version' of a row.
+-type wake() :: {non_neg_integer() | nil, Version :: binary()}.
+-type id() :: {Name :: binary(), Key :: binary()} | {receipt, Version :: binary()} | {wake, {binary(), binary()}}.
+-type statement() :: atom() | {shared, atom()}.
 -type result() :: {ok, Rows :: [[term()]]} | {error, unique_violation}.
 
 -spec new_table() -> table().
@@ -41,6 +43,9 @@ statements() ->
         "JOIN barrel_p2p_entities AS e USING (name, key) WHERE e.version = w.expected "
         "FOR UPDATE OF e SKIP LOCKED) AS w "
         "WHERE e.name = w.name AND e.key = w.key AND e.version = w.expected RETURNING w.version",
+    InOrder =
+        " WHERE set_config('lock_timeout', '100ms', true) IS NOT NULL "
+        "ORDER BY key COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING version",
     [
         {select, "SELECT state, version FROM barrel_p2p_entities WHERE name = $1 AND key = $2"},
         {select_versions,
@@ -60,8 +65,7 @@ statements() ->
         {{shared, insert},
             "WITH changed AS (INSERT INTO barrel_p2p_entities (name, key, version, state) "
             "SELECT * FROM unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[]) "
-            "AS w (name, key, version, state) WHERE set_config('lock_timeout', '100ms', true) IS NOT NULL "
-            "ORDER BY key COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING version" ++ Receipts},
+            "AS w (name, key, version, state)" ++ InOrder ++ Receipts},
         {{shared, update},
             "UPDATE barrel_p2p_entities AS e SET version = w.version, state = w.state FROM (SELECT w.* FROM "
             "unnest($1::text[], $2::text[], $3::uuid[], $4::uuid[], $5::bytea[]) "
@@ -70,6 +74,29 @@ statements() ->
             "WITH changed AS (DELETE FROM barrel_p2p_entities AS e USING (SELECT w.* FROM "
             "unnest($1::text[], $2::text[], $3::uuid[], $4::uuid[]) AS w (name, key, version, expected) " ++
                 Match ++ Receipts},
+        {timed_insert,
+            "WITH changed AS (INSERT INTO barrel_p2p_entities (name, key, version, state, wake_at, wake_version) "
+            "VALUES ($1, $2, $3, $4, $5, $3) ON CONFLICT DO NOTHING " ++ Receipt},
+        {timed_update,
+            "UPDATE barrel_p2p_entities SET version = $3, state = $5, wake_at = $6, wake_version = $3 "
+            "WHERE name = $1 AND key = $2 AND version = $4 RETURNING version"},
+        {{shared, timed_insert},
+            "WITH changed AS (INSERT INTO barrel_p2p_entities (name, key, version, state, wake_at, wake_version) "
+            "SELECT *, version FROM unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[], $5::bigint[]) "
+            "AS w (name, key, version, state, wake_at)" ++ InOrder ++ Receipts},
+        {{shared, timed_update},
+            "UPDATE barrel_p2p_entities AS e SET version = w.version, state = w.state, wake_at = w.wake_at, "
+            "wake_version = w.version FROM (SELECT w.* FROM "
+            "unnest($1::text[], $2::text[], $3::uuid[], $4::uuid[], $5::bytea[], $6::bigint[]) "
+            "AS w (name, key, version, expected, state, wake_at) " ++ Match},
+        {list_keys, "SELECT key FROM barrel_p2p_entities WHERE name = $1 AND key > $2 ORDER BY key LIMIT $3"},
+        {list_wakes,
+            "SELECT wake_at, key FROM barrel_p2p_entities WHERE name = $1 AND wake_at <= $2 "
+            "AND (wake_at, key) > ($3, $4) ORDER BY wake_at, key LIMIT 1000"},
+        {list_without_time,
+            "WITH part AS (SELECT key, wake_version IS DISTINCT FROM version AS untimed "
+            "FROM barrel_p2p_entities WHERE name = $1 AND key > $2 ORDER BY key LIMIT 2000) "
+            "SELECT key, untimed FROM part WHERE untimed OR key = (SELECT max(key) FROM part) ORDER BY key"},
         {delete_receipts,
             "DELETE FROM barrel_p2p_entities WHERE name = 'receipt' AND key = ANY($1::uuid[]::text[])"},
         {expire_receipts,
@@ -104,6 +131,19 @@ execute(update, [Name, Key, Version, Expected, State], Table) ->
     replace({Name, Key}, Expected, {State, Version}, Table);
 execute(delete, [Name, Key, Version, Expected], Table) ->
     add_receipt(Version, remove({Name, Key}, Expected, Table), Table);
+execute(timed_insert, [Name, Key, Version, State, Time], Table) ->
+    add_wake({Name, Key}, {Time, Version}, execute(insert, [Name, Key, Version, State], Table));
+execute(timed_update, [Name, Key, Version, Expected, State, Time], Table) ->
+    add_wake({Name, Key}, {Time, Version}, execute(update, [Name, Key, Version, Expected, State], Table));
+execute(list_keys, [Name, Last, Limit], Table) ->
+    {{ok, [[Key] || Key <- list_keys(Name, Last, Limit, Table)]}, Table};
+execute(list_wakes, [Name, Until | Last], Table) ->
+    Rows = [[Time, Key] || {{wake, {Of, Key}}, {Time, _}} <- maps:to_list(Table), Of =:= Name, Time =< Until],
+    {{ok, lists:sublist(lists:sort([Row || Row <- Rows, Row > Last]), 1000)}, Table};
+execute(list_without_time, [Name, Last], Table) ->
+    Keys = list_keys(Name, Last, 2000, Table),
+    Rows = [[Key, find_version({wake, {Name, Key}}, Table) =/= find_version({Name, Key}, Table)] || Key <- Keys],
+    {{ok, [Row || [Key, IsUntimed] = Row <- Rows, IsUntimed orelse Key =:= lists:last(Keys)]}, Table};
 execute({shared, Kind}, Columns, Table) ->
     execute_each(Kind, Columns, [], Table, Table);
 execute(delete_receipts, [Versions], Table) ->
@@ -136,9 +176,15 @@ replace(Id, Expected, {_State, Version} = Row, Table) ->
 
 remove(Id, Expected, Table) ->
     case find_version(Id, Table) of
-        Expected -> {{ok, [[Expected]]}, maps:remove(Id, Table)};
+        Expected -> {{ok, [[Expected]]}, maps:without([Id, {wake, Id}], Table)};
         _ -> {{ok, []}, Table}
     end.
+
+add_wake(Id, Wake, {{ok, [_]} = Changed, Table}) -> {Changed, Table#{{wake, Id} => Wake}};
+add_wake(_Id, _Wake, Unchanged) -> Unchanged.
+
+list_keys(Name, Last, Limit, Table) ->
+    lists:sublist(lists:sort([Key || {Of, Key} <- maps:keys(Table), Of =:= Name, Key > Last]), Limit).
 
 %% An error undoes the whole statement.
 add_receipt(_Version, {{ok, []}, _Unchanged}, Before) ->

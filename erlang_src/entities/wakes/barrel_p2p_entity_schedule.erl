@@ -38,9 +38,6 @@
 
 -opaque schedule() :: #schedule{}.
 
-%% The end is that of a key's restart.
--define(BACKOFF, {100, 30000}).
-
 %% @doc Returns a schedule for a ring of this size.
 -spec new(Partitions :: pos_integer()) -> schedule().
 new(Partitions) ->
@@ -82,12 +79,12 @@ finish(Key, Now, Schedule) ->
 
 %% @doc Like {@link finish/3}, but the next wake also waits for a backoff.
 -spec fail(key(), failure(), Now :: integer(), schedule()) -> schedule().
-fail(Key, #{failures := Count} = Failure, Now, #schedule{failures = Failures} = Schedule) ->
+fail(Key, #{failures := Count, backoff := Limits} = Failure, Now, #schedule{failures = Failures} = Schedule) ->
     case time(Key, Schedule) of
         never ->
             remove(Key, Schedule);
         Time ->
-            NotBefore = Now + barrel_p2p_backoff:exact_delay(Count, ?BACKOFF),
+            NotBefore = Now + barrel_p2p_backoff:exact_delay(Count, Limits),
             add(Key, Time, NotBefore, Schedule#schedule{failures = Failures#{Key => Failure}})
     end.
 
