@@ -3,7 +3,7 @@
 #
 # Measures the features beside the libraries that they replace, on three nodes each.
 #
-#   bash bench/features.sh [PART...]    names, groups, maps, calls, saves, jobs; by default all
+#   bash bench/features.sh [PART...]    names, groups, maps, calls, saves, jobs, wakes; by default all
 #
 # OTP's own peers always run. The others need compiled libraries:
 #   PEER_LIBS   a directory such as _build/prod/lib, with any of syn, Horde, Oban, and Ecto SQL with Postgrex.
@@ -58,8 +58,8 @@ start_postgres() {
     run_postgres pg_ctl start --wait -D "$tmp/postgres" -l "$tmp/postgres/log" -o "-h 127.0.0.1 -k ''"
 }
 
-[ $# -gt 0 ] || set -- names groups maps calls saves jobs
-if ! [[ " $*" =~ ^(\ (names|groups|maps|calls|saves|jobs))+$ ]]; then
+[ $# -gt 0 ] || set -- names groups maps calls saves jobs wakes
+if ! [[ " $*" =~ ^(\ (names|groups|maps|calls|saves|jobs|wakes))+$ ]]; then
     sed -n '4,13s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2
     exit 2
 fi
@@ -76,11 +76,11 @@ if command -v elixirc >/dev/null; then
     libraries=$libraries:$(elixir -e 'IO.write(Path.dirname(:code.lib_dir(:elixir)))')
     compile_elixir ebin "$ebin" "$here/features/counter.ex"
 fi
-if has_peer ecto_sql && [[ " $* " =~ \ (saves|jobs)\  ]]; then
+if has_peer ecto_sql && [[ " $* " =~ \ (saves|jobs|wakes)\  ]]; then
     released=$(bash "$root/tools/release_build.sh")
     compile_store released "$released/../../.." "$released/barrel_p2p/ebin"
     compile_store ebin "$root" "$ebin"
-    compile_elixir ebin "$ebin" "$here/features/repo.ex"
+    compile_elixir ebin "$ebin" "$here/features/repo.ex" "$here/features/wakes.ex"
     if has_peer oban; then compile_elixir ebin "$ebin" "$here/features/oban.ex"; fi
     arguments+=(-released "$released/barrel_p2p/ebin" "$tmp/released")
     start_postgres

@@ -53,6 +53,12 @@ main() ->
         lists:foreach(fun run_part/1, Parts)
     end).
 
+%% This part has no peer, and is written in Elixir.
+run_part("wakes") ->
+    case barrel_p2p_bench_libraries:has(ecto_sql) of
+        true -> 'Elixir.Bench.Wakes':run();
+        false -> ok
+    end;
 run_part(Part) ->
     Module = list_to_atom("barrel_p2p_bench_feature_" ++ Part),
     Scenes = Module:scenes(),

@@ -33,20 +33,23 @@
     %% what the last request needs
     needed = unfounded :: barrel_p2p_quorum:quorum(),
     %% The times are monotonic milliseconds.
-    kill_at = infinity :: barrel_p2p_time:deadline(),
+    overdue_at :: integer(),
     next_request :: integer(),
     timer :: reference() | undefined
 }).
 
 -opaque lease() :: #lease{}.
-%% After `ended' the processes must stop, and after `overdue' they must be killed. `waiting' recurs without a lease.
--type event() :: acquired | ended | overdue | waiting | none.
+%% After `ended' the processes must stop. `overdue' recurs while the lease takes too long to come or to return,
+%% and they must then be killed.
+-type event() :: acquired | ended | overdue | none.
 
 %% A term lasts 8 s. Each voter gets the requests of all partitions, so they are half as frequent as a leader's.
 -define(RENEW_MS, 2000).
 -define(ASK_MS, 500).
 %% The voters grant the name again 2 s after the expiry. The rest allows for the rates of their clocks.
 -define(GRACE_MS, 1000).
+%% The grants to a killed predecessor, and the silence of a restarted voter, have ended after this time.
+-define(FIRST_MS, 13000).
 
 %% @doc Begins to ask for the lease. The caller gets messages for {@link handle_message/2}.
 -spec new(Partition :: non_neg_integer(), barrel_p2p_entity_spec:spec()) -> lease() | none.
@@ -56,7 +59,15 @@ new(Partition, #{name := Name, quorum := Quorum, pid := Host}) ->
     Host ! {?MODULE, announce},
     Now = barrel_p2p_time:now_ms(),
     Key = barrel_p2p_canonical:encode({barrel_p2p_entity, Name, Partition}),
-    request(Now, #lease{key = Key, quorum = Quorum, phase = asking, term = new_term(), next_request = Now}).
+    New = #lease{
+        key = Key,
+        quorum = Quorum,
+        phase = asking,
+        term = new_term(),
+        overdue_at = Now + ?FIRST_MS,
+        next_request = Now
+    },
+    request(Now, New).
 
 %% @doc Makes the host a candidate, unless this is its living candidacy. Its leader has no task. A candidate is what
 %% makes the nodes agree on voters, keep the channels to them, and keep their leases across a restart.
@@ -95,7 +106,7 @@ handle_grant(Now, Grant, #lease{phase = {probing, Before}, needed = Needed} = Le
     end;
 handle_grant(Now, Grant, #lease{phase = Phase, term = Before, needed = Needed} = Lease) ->
     case {barrel_p2p_leader_lease:handle_grant(Now, Grant, Needed, Before), Phase} of
-        {{renewed, Term}, asking} -> {acquired, Lease#lease{phase = held, term = Term, kill_at = infinity}};
+        {{renewed, Term}, asking} -> {acquired, Lease#lease{phase = held, term = Term}};
         {{_Outcome, Term}, _} -> {none, Lease#lease{term = Term}}
     end.
 
@@ -103,23 +114,23 @@ check_times(Now, #lease{phase = held, term = Term} = Lease) ->
     case barrel_p2p_leader_lease:is_expired(Now, Term) of
         true ->
             Standing = barrel_p2p_leader_standing:after_expiry(erlang:unique_integer([monotonic])),
-            KillAt = barrel_p2p_leader_lease:expiry(Term) + ?GRACE_MS,
-            {ended, Lease#lease{phase = {probing, Standing}, kill_at = KillAt, next_request = Now}};
+            OverdueAt = barrel_p2p_leader_lease:expiry(Term) + ?GRACE_MS,
+            {ended, Lease#lease{phase = {probing, Standing}, overdue_at = OverdueAt, next_request = Now}};
         false ->
             {none, Lease}
     end;
-check_times(Now, #lease{kill_at = KillAt} = Lease) when Now >= KillAt ->
-    {overdue, Lease#lease{kill_at = infinity}};
+check_times(Now, #lease{overdue_at = OverdueAt} = Lease) when Now >= OverdueAt ->
+    {overdue, Lease};
 check_times(_Now, Lease) ->
-    {waiting, Lease}.
+    {none, Lease}.
 
 request(Now, #lease{next_request = Next} = Lease) when Now < Next ->
-    start_timer(Lease);
+    start_timer(Now, Lease);
 request(Now, #lease{quorum = Quorum} = Lease) ->
     Sent = send(Now, Lease#lease{needed = barrel_p2p_quorum:new(Quorum)}),
     %% the partitions of a node send at the same moments, so that their requests share packets
     Interval = choose_interval(Sent),
-    start_timer(Sent#lease{next_request = (floor(Now / Interval) + 1) * Interval}).
+    start_timer(Now, Sent#lease{next_request = (floor(Now / Interval) + 1) * Interval}).
 
 choose_interval(#lease{phase = held}) -> ?RENEW_MS;
 choose_interval(#lease{}) -> ?ASK_MS.
@@ -132,8 +143,9 @@ send(Now, #lease{key = Key, term = Term, needed = Needed} = Lease) ->
     ok = barrel_p2p_grantor:request(Key, barrel_p2p_leader_lease:request(Now, Term), barrel_p2p_quorum:ticket(Needed)),
     Lease.
 
-start_timer(#lease{next_request = Next} = Lease) ->
-    Lease#lease{timer = erlang:start_timer(min(Next, find_end(Lease)), self(), ?MODULE, [{abs, true}])}.
+start_timer(Now, #lease{next_request = Next} = Lease) ->
+    Lease#lease{timer = erlang:start_timer(min(Next, find_end(Now, Lease)), self(), ?MODULE, [{abs, true}])}.
 
-find_end(#lease{phase = held, term = Term}) -> barrel_p2p_leader_lease:expiry(Term);
-find_end(#lease{kill_at = KillAt}) -> KillAt.
+find_end(_Now, #lease{phase = held, term = Term}) -> barrel_p2p_leader_lease:expiry(Term);
+find_end(Now, #lease{overdue_at = OverdueAt}) when Now < OverdueAt -> OverdueAt;
+find_end(_Now, #lease{}) -> infinity.

@@ -5,13 +5,12 @@
 %%% of their code, and never blocks. It is a cooperative child of {@link barrel_p2p_child}.
 %%%
 %%% <pre>
-%%%   leasing ---> syncing ---> on_trial ---> confirming ---> serving ---> moving ---> stopped
-%%%                                                              ^            |           |
-%%%                                                              +------------+-----------+
+%%%   syncing ---> on_trial ---> confirming ---> serving ---> moving ---> stopped
+%%%                                                 ^            |           |
+%%%                                                 +------------+-----------+
 %%% </pre>
 %%%
-%%% Only a partition with `keep_running' waits in `leasing', for its {@link barrel_p2p_entity_lease}. If that ends
-%%% later, the mode stays, and the keys have no processes until the next one.
+%%% With `keep_running', keys have processes only under a {@link barrel_p2p_entity_lease}, in any mode.
 %%%
 %%% A partition is <em>on trial</em> until an entity of this node has started from a state of its
 %%% predecessor. It starts the keys that ran there. If all fail, so does its own start, and it goes back.
@@ -52,7 +51,7 @@
 -record(state, {
     spec :: barrel_p2p_entity_spec:spec(),
     index :: non_neg_integer(),
-    mode :: leasing | syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
+    mode :: syncing | on_trial | confirming | serving | {moving, barrel_p2p_entity_move:move()} | stopped,
     lease = none :: barrel_p2p_entity_lease:lease() | none,
     %% each key is in at most one of these two
     keys = #{} :: #{key() => barrel_p2p_entity_key:life()},
@@ -149,7 +148,7 @@ init({Spec, Index}) ->
     case barrel_p2p_entity_parcel:open(barrel_p2p_child_kept_state:take_over(), Spec) of
         {ok, Parcel} ->
             ok = barrel_p2p_entity_waker:add_partition(Index, Spec),
-            {ok, ask_for_lease(restore(Parcel, Index, add_flags(Spec)))};
+            {ok, sync(ask_for_lease(restore(Parcel, Index, add_flags(Spec))))};
         {error, Reason} ->
             {stop, {shutdown, Reason}}
     end.
@@ -318,7 +317,7 @@ keep(Keys, State) ->
 
 ask_for_lease(#state{spec = Spec, index = Index} = State) ->
     case barrel_p2p_entity_lease:new(Index, Spec) of
-        none -> sync(State);
+        none -> State;
         Lease -> State#state{lease = Lease, spec = Spec#{awaits_lease => true}}
     end.
 
@@ -326,21 +325,19 @@ handle_lease(Message, #state{lease = Before} = State) ->
     {Event, Lease} = barrel_p2p_entity_lease:handle_message(Message, Before),
     apply_lease_event(Event, State#state{lease = Lease}).
 
-apply_lease_event(acquired, #state{spec = Spec, mode = leasing} = State) ->
-    sync(State#state{spec = Spec#{awaits_lease := false}});
+apply_lease_event(acquired, #state{spec = Spec, has_served = false} = State) ->
+    poll_move(advance_all(State#state{spec = Spec#{awaits_lease := false}}));
 apply_lease_event(acquired, #state{spec = Spec} = State) ->
     poll_move(advance_all(find_keys(State#state{spec = Spec#{awaits_lease := false}})));
-%% The end of a lease says nothing about the version of this node.
-apply_lease_event(ended, #state{mode = on_trial} = State) ->
-    apply_lease_event(ended, end_trial(State));
+%% The lack of a lease says nothing about the version of this node.
+apply_lease_event(Event, #state{mode = on_trial} = State) when Event =:= ended; Event =:= overdue ->
+    apply_lease_event(Event, end_trial(State));
 apply_lease_event(ended, #state{spec = Spec} = State) ->
     ok = barrel_p2p_entity_stats:record_lease_end(Spec),
     poll_move(advance_all(State#state{spec = Spec#{awaits_lease := true}}));
 apply_lease_event(overdue, #state{pids = Pids} = State) ->
     lists:foreach(fun barrel_p2p_entity_server:interrupt/1, maps:keys(Pids)),
-    State;
-%% Calls time out meanwhile, and must leave their queues.
-apply_lease_event(waiting, State) ->
+    %% the calls that have timed out leave their queues
     advance_all(State);
 apply_lease_event(none, State) ->
     State.
@@ -390,7 +387,7 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
     #state{
         spec = Spec,
         index = Index,
-        mode = leasing,
+        mode = syncing,
         keys = maps:map(RestoreKey, Exported),
         asleep = maps:without(maps:keys(Exported), States),
         sample = Sample,
@@ -402,7 +399,7 @@ restore(#{states := States, keys := Exported, sample := Sample, candidates := Ca
 sync(#state{spec = #{adapter := Adapter} = Spec, origin = {From, _}} = State) ->
     case Adapter:sync(From, Spec) of
         synced -> begin_trial(State);
-        pending -> State#state{mode = syncing}
+        pending -> State
     end.
 
 begin_trial(#state{candidates = Candidates} = State) when map_size(Candidates) =:= 0 ->

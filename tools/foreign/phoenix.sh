@@ -3,7 +3,7 @@
 #
 # Follows the first page of the manual with a Phoenix application, on machines that have one DNS name and no volumes. The
 # cart of README.md is in PostgreSQL, behind PgBouncer. It then goes through a deploy, a kill and a netsplit under steady
-# writes. A machine is called by the last number of its address, and no number is used twice.
+# writes, and phoenix/wakes.sh continues with timers and connectors. A machine is called by the last number of its address, and no number is used twice.
 #
 # FOREIGN_PICTURES names a directory for the pictures of the live page.
 . "$(dirname -- "$0")/common.sh"
@@ -78,6 +78,8 @@ defmodule MyApp.Application do
   use Application
   def start(_type, _arguments) do
     $(sample $store 'children =')
+    store = [store: {BarrelP2P.EctoStore, MyApp.Repo}]
+    children = List.flatten(List.insert_at(children, 1, [{MyApp.Game, store}, {MyApp.Connector, store}]))
     Supervisor.start_link([{Phoenix.PubSub, name: MyApp.PubSub} | children], strategy: :one_for_one)
   end
 end
@@ -87,6 +89,8 @@ END
     sample docs/how-to/live-page.md 'BarrelP2P.Plug' >"$work/scope"
     sed "/# SAMPLE/r $work/scope" "$root/tools/foreign/phoenix/router.ex.in" >lib/router.ex
     sample README.md 'defmodule MyApp.Cart' >lib/cart.ex
+    sample docs/concepts/wakes.md 'defmodule MyApp.Game' >lib/game.ex
+    sample docs/concepts/wakes.md 'defmodule MyApp.Connector' >lib/connector.ex
     sample $store 'use Ecto.Migration' >priv/repo/migrations/1_add_entities.exs
 }
 
@@ -119,15 +123,11 @@ END
 }
 
 passes_in_the_sandbox() {
-    local async
     echo 'ExUnit.start(); Ecto.Adapters.SQL.Sandbox.mode(MyApp.Repo, :manual)' >test/test_helper.exs
     write_test Shared false "$(sample $store 'takes an item')
         test \"README.md\" do $(sample README.md ':ok = MyApp.Cart') end"
-    async=$(sample $store 'start_supervised!')
-    write_test Own true "$async"
-    write_test Writing true "${async/assert*/:ok = :barrel_p2p_entity.call(name, 42, {:add, :tea\})
-        assert %{num_rows: 1\} = MyApp.Repo.query!(\"SELECT key FROM barrel_p2p_entities\") end}"
-    sed -i 's/a cart begins empty/a cart is saved/' test/Writing_test.exs
+    write_test First true "$(sample $store 'takes an item')"
+    write_test Second true "$(sample $store 'takes an item')"
     exits 0 mix test
     output_has "4 tests, 0 failures"
     output_lacks "[notice]" "[warning]" "[error]"
@@ -201,6 +201,10 @@ signal() {
 # remove MACHINE SIGNAL
 remove() {
     signal "$1" "$2"
+    remove_machine "$1"
+}
+
+remove_machine() {
     ip link delete "port$1"
     rm -r "$work/listed/$1" "$work/machine$1"
     update_dns
@@ -401,3 +405,4 @@ wait "${writers[@]}"
 require "phoenix: all machines are killed, and only one keeps its files" survives_the_loss_of_all_nodes
 check "phoenix: each of $(grep -c ' ok$' "$work/answers") acknowledged items is stored once" has_each_acknowledged_item_once
 cut -d ' ' -f 3-4 "$work/answers" | sort | uniq -c
+. "$root/tools/foreign/phoenix/wakes.sh"

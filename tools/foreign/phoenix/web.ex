@@ -5,6 +5,20 @@ defmodule MyApp.Repo do
   use Ecto.Repo, otp_app: :my_app, adapter: Ecto.Adapters.Postgres
 end
 
+defmodule MyApp.Client do
+  @moduledoc "Holds a connection to tenants.exs."
+
+  def start_link(url) do
+    %URI{host: host, port: port, path: "/" <> tenant} = URI.parse(url)
+
+    Agent.start_link(fn ->
+      {:ok, socket} = :gen_tcp.connect(to_charlist(host), port, active: false)
+      :ok = :gen_tcp.send(socket, [tenant, "\n"])
+      socket
+    end)
+  end
+end
+
 defmodule MyAppWeb.Endpoint do
   use Phoenix.Endpoint, otp_app: :my_app
 
@@ -25,6 +39,12 @@ defmodule MyAppWeb.Controller do
     text(conn, "ok")
   catch
     :exit, {reason, _call} -> conn |> put_status(503) |> text(inspect(reason))
+  end
+
+  def slow(conn, _parameters) do
+    File.touch!("slow")
+    Process.sleep(60_000)
+    text(conn, "ok")
   end
 
   def list(conn, %{"customer" => customer}) do
