@@ -438,6 +438,9 @@ handle({request, From, Request}, Spec, Life) ->
     admit(From, Request, Spec, Life);
 handle({adopt, _} = Request, _Spec, Life) ->
     put_first(Request, Life);
+%% This backoff only remembers the failure of a request, for a minute.
+handle(keep, #{keep_running := true} = Spec, #life{phase = backoff, idle = expired} = Life) ->
+    back_off(start_idle_timer(Spec, Life));
 handle(keep, #{keep_running := true} = Spec, Life) ->
     start_idle_timer(Spec, Life);
 handle({wake_at, Time}, Spec, #life{key = Key} = Life) ->

@@ -39,24 +39,21 @@ set_subject(Name, Key) ->
     #{entities := ShownName, key := ShownKey} = Shown = barrel_p2p_redact:fields(#{entities => Name, key => Key}),
     %% the crash report of a linked process shows the label
     _ = put('$process_label', {barrel_p2p_entity, ShownName, ShownKey}),
-    _ = put(?MODULE, {Name, Key}),
-    logger:set_process_metadata(Shown).
+    ok = logger:set_process_metadata(Shown),
+    maybe_keep_metadata(erlang:module_loaded(telemetry), Name, Key).
+
+%% The id of a key costs more than a call.
+maybe_keep_metadata(true, Name, Key) ->
+    _ = put(?MODULE, barrel_p2p_telemetry:redact(#{name => Name, key => Key}, #{})),
+    ok;
+maybe_keep_metadata(false, _Name, _Key) ->
+    ok.
 
 %% @doc Runs a function as the span `[barrel_p2p, entity, Step]'.
 -spec span(Step :: atom(), Facts :: map(), fun(() -> Result)) -> Result.
 span(Step, Facts, Fun) ->
-    case barrel_p2p_telemetry:is_running() of
-        true -> barrel_p2p_span:run([entity, Step], maps:merge(get_metadata(), Facts), Fun);
+    Metadata = get(?MODULE),
+    case Metadata =/= undefined andalso barrel_p2p_telemetry:is_running() of
+        true -> barrel_p2p_span:run([entity, Step], maps:merge(Metadata, Facts), Fun);
         false -> Fun()
-    end.
-
-%% The id of a key costs more than a call.
-get_metadata() ->
-    case get(?MODULE) of
-        {Name, Key} ->
-            Metadata = barrel_p2p_telemetry:redact(#{name => Name, key => Key}, #{}),
-            _ = put(?MODULE, Metadata),
-            Metadata;
-        Metadata ->
-            Metadata
     end.

@@ -41,6 +41,7 @@ one_store_test_() ->
         fun a_poll_finds_the_write_of_another_node/0,
         fun a_backlog_holds_up_no_call_and_a_slow_wake_no_other/0,
         fun a_failed_scan_is_reported_and_repeated/0,
+        fun a_kept_key_starts_soon_after_a_request_has_failed/0,
         fun a_kept_key_stops_with_its_lease_and_returns_with_it/0,
         fun missing_callbacks_and_wrong_options_are_named/0,
         fun each_step_has_the_callers_of_its_request/0,
@@ -275,6 +276,16 @@ keys_from_before_the_option_are_kept(Store) ->
     stop(),
     start(#{store => Store, keep_running => true, module => test_entity}),
     await(fun() -> barrel_p2p_entity:count(name) =:= 20 end).
+
+a_kept_key_starts_soon_after_a_request_has_failed() ->
+    {_, Tables} = Store = test_waking:new_store(),
+    [Spec] = start(#{store => Store, keep_running => true}),
+    hook(load, fun(_Key) -> {error, down} end),
+    ?assertFails({start_failed, {load_failed, down}}, call(key, get)),
+    test_entity:unhook(),
+    {ok, _} = test_waking:save(Tables, key, 1, undefined, never),
+    ok = barrel_p2p_entity_partition:keep_keys([key], Spec),
+    await(fun() -> barrel_p2p_entity:count(name) =:= 1 end).
 
 a_kept_key_stops_with_its_lease_and_returns_with_it() ->
     Report = reporter(stopped),
