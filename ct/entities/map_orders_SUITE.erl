@@ -24,7 +24,6 @@
 -export([init/2, handle_call/3, merge/3]).
 
 -define(STEPS, 400).
--define(RUNS, 8).
 -define(WAIT_MS, 30000).
 %% The others are also deleted.
 -define(LASTING_KEYS, [1, 2]).
@@ -102,7 +101,7 @@ run_seeds(Module, Config) ->
     lists:foreach(Run, choose_seeds(os:getenv("SEEDS"))).
 
 choose_seeds(false) ->
-    [rand:uniform(1 bsl 30) || _ <- lists:seq(1, ?RUNS)];
+    [rand:uniform(1 bsl 30) || _ <- lists:seq(1, prove:rounds(3, 8))];
 choose_seeds(Range) ->
     [First, Last] = lists:map(fun list_to_integer/1, string:split(Range, "-")),
     lists:seq(First, Last).
