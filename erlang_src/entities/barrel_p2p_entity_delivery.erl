@@ -119,7 +119,7 @@ start(Way, Key, Request, Deadline) ->
 send({direct, Process, _Latch, Stamp}, _Key, {call, Callers, Depth, Request}, Caller) ->
     barrel_p2p_entity_server:call_directly(Process, {Depth, Caller, {Callers, Stamp}, Request});
 send({queue, Partition}, Key, Request, Caller) ->
-    barrel_p2p_entity_partition:send(Partition, Key, Request, Caller);
+    barrel_p2p_entity_partition_client:send(Partition, Key, Request, Caller);
 %% The runner forgets a waiter only when that exits, so the waiter must not be the caller.
 send({gate, _Runner, Slot}, _Key, _Request, Caller) ->
     case barrel_p2p_spawn:if_possible(fun() -> spawn(fun() -> await_gate(Slot, Caller) end) end) of

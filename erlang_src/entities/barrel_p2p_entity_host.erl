@@ -155,7 +155,7 @@ perform([note_store | Actions], #state{spec = Spec} = State) ->
     ok = barrel_p2p_entity_store_file:write(Spec),
     perform(Actions, State);
 perform([reload_keys | Actions], #state{spec = Spec} = State) ->
-    ok = barrel_p2p_entity_partition:reload_keys(Spec),
+    ok = barrel_p2p_entity_partition_client:reload_keys(Spec),
     perform(Actions, State).
 
 stop_helpers(Spec) ->

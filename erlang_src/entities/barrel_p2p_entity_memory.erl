@@ -43,4 +43,5 @@ list_wakes(_Partitions, [Partition | Later], #{module := Module} = Spec) ->
     Guess = fun({Key, {_History, Bytes}}) ->
         {Key, barrel_p2p_entity_wake:guess(Module, Key, binary_to_term(Bytes))}
     end,
-    {ok, lists:map(Guess, maps:to_list(barrel_p2p_entity_partition:read_states(Partition, Spec))), Later}.
+    States = barrel_p2p_entity_partition_client:read_states(Partition, Spec),
+    {ok, lists:map(Guess, maps:to_list(States)), Later}.

@@ -27,10 +27,8 @@
 -module(barrel_p2p_entity_partition).
 -behaviour(gen_server).
 
-%% API
--export([start_link/2, send/4, reload_keys/1]).
-%% For scans
--export([has_local/1, keep_keys/2, read_states/2]).
+%% API. barrel_p2p_entity_partition_client has the messages.
+-export([start_link/2]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2, format_status/1]).
 
@@ -88,54 +86,6 @@ start_link(Spec, Partition) ->
     %% each request replaces the record of its key, so an old heap would mostly hold garbage
     Options = [{hibernate_after, ?HIBERNATE_MS}, {spawn_opt, [{fullsweep_after, 0}]}],
     gen_server:start_link(?MODULE, {Spec, Partition}, Options).
-
-%% @doc Sends a request that has passed the gate. Asynchronous.
--spec send(pid(), key(), request(), barrel_p2p_entity_caller:caller()) -> ok.
-send(Partition, Key, Request, Caller) ->
-    Partition ! {?MODULE, Key, Request, Caller},
-    ok.
-
-%% @doc Makes the running keys of this node start again, from their store. Runs in the caller.
--spec reload_keys(barrel_p2p_entity_spec:spec()) -> ok.
-reload_keys(#{partitions := Size} = Spec) ->
-    lists:foreach(fun(Index) -> cast_local(Index, restart_keys, Spec) end, lists:seq(0, Size - 1)).
-
-%% @doc Whether this node runs a partition. Runs in the caller.
--spec has_local(barrel_p2p_entity_spec:spec()) -> boolean().
-has_local(#{partitions := Size} = Spec) ->
-    lists:any(fun(Index) -> find_local(Index, Spec) =/= error end, lists:seq(0, Size - 1)).
-
-%% @doc Gives each of these keys a process, if it belongs to this node and has a state. Asynchronous.
--spec keep_keys([key()], barrel_p2p_entity_spec:spec()) -> ok.
-keep_keys(Keys, #{partitions := Size} = Spec) ->
-    ByPartition = maps:groups_from_list(fun(Key) -> erlang:phash2(Key, Size) end, Keys),
-    maps:foreach(fun(Index, Some) -> cast_local(Index, {keep, Some}, Spec) end, ByPartition).
-
-%% @doc Returns the states in `memory' that a local partition has outside its processes.
--spec read_states(Partition :: non_neg_integer(), barrel_p2p_entity_spec:spec()) -> barrel_p2p_entity_parcel:states().
-read_states(Index, Spec) ->
-    case find_local(Index, Spec) of
-        {ok, Partition} -> call_if_running(Partition, states, #{});
-        error -> #{}
-    end.
-
-call_if_running(Partition, Request, Default) ->
-    case gen_server:wait_response(gen_server:send_request(Partition, Request), infinity) of
-        {reply, Reply} -> Reply;
-        {error, _HasExited} -> Default
-    end.
-
-cast_local(Index, Message, Spec) ->
-    case find_local(Index, Spec) of
-        {ok, Partition} -> gen_server:cast(Partition, Message);
-        error -> ok
-    end.
-
-find_local(Index, #{name := Name, partitions := Size}) ->
-    case barrel_p2p_child_admission:find({ring, Name, Size}, Index) of
-        {ok, Gate} -> {ok, barrel_p2p_child_admission:child(Gate)};
-        error -> error
-    end.
 
 %%%===================================================================
 %%% gen_server

@@ -76,25 +76,29 @@ list() ->
 specs() ->
     [Spec || {_Name, #{pid := Host} = Spec} <- barrel_p2p_entity_spec:list(), is_process_alive(Host)].
 
-%% @doc Asks the local partitions. Those that are exiting do not count.
+%% @doc Asks the local partitions and the waker. Those that are exiting do not count.
 -spec read(spec()) -> stats().
-read(#{name := Name, partitions := Size, store := Store, adapter := Adapter, counters := Counters} = Spec) ->
-    Gates = [barrel_p2p_child_admission:find({ring, Name, Size}, Index) || Index <- lists:seq(0, Size - 1)],
-    Requests = [gen_server:send_request(barrel_p2p_child_admission:child(Gate), stats) || {ok, Gate} <- Gates],
+read(#{name := Name, store := Store, adapter := Adapter, counters := Counters} = Spec) ->
+    Servers = list_wakers(Spec) ++ barrel_p2p_entity_partition_client:list_local(Spec),
+    Requests = [gen_server:send_request(Server, stats) || Server <- Servers],
     Deadline = {abs, barrel_p2p_time:deadline(?REPLY_MS)},
     Responses = [gen_server:receive_response(Request, Deadline) || Request <- Requests],
     Summaries = [Summary || {reply, Summary} <- Responses],
-    Sum = lists:foldl(fun add_summary/2, summarize([], 0, []), [read_wakes(Spec) | Summaries]),
+    Sum = lists:foldl(fun add_summary/2, (summarize([], 0, []))#{wakes => 0, late_ms => 0}, Summaries),
     Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
     FailedAt = atomics:get(Counters, index(store_failed_at)),
     HasFailed = barrel_p2p_clock:now(second) - FailedAt < ?RECENT_S,
     #{label := Label} = Adapter:traits(Store),
     maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed, kept => count_kept(Sum, Spec)}).
 
-read_wakes(Spec) ->
-    case barrel_p2p_entity_waker:read_stats(Spec, ?REPLY_MS) of
-        {ok, Stats} -> Stats;
-        error -> #{wakes => 0, late_ms => 0}
+%% The table lacks the waker while the host starts, and ends with the host.
+list_wakers(#{wakes := false}) ->
+    [];
+list_wakers(Spec) ->
+    try
+        [barrel_p2p_entity_spec:fetch(barrel_p2p_entity_waker, Spec)]
+    catch
+        error:badarg -> []
     end.
 
 count_kept(#{running := Running}, #{keep_running := true}) -> Running;

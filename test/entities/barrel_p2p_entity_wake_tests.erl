@@ -284,7 +284,7 @@ a_kept_key_starts_soon_after_a_request_has_failed() ->
     ?assertFails({start_failed, {load_failed, down}}, call(key, get)),
     test_entity:unhook(),
     {ok, _} = test_waking:save(Tables, key, 1, undefined, never),
-    ok = barrel_p2p_entity_partition:keep_keys([key], Spec),
+    ok = barrel_p2p_entity_partition_client:keep_keys([key], Spec),
     await(fun() -> barrel_p2p_entity:count(name) =:= 1 end).
 
 a_kept_key_stops_with_its_lease_and_returns_with_it() ->

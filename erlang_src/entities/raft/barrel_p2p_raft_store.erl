@@ -71,7 +71,8 @@ add_time(Bytes, Time, Version) -> barrel_p2p_raft_listing:add_trailer(Bytes, Tim
 list_keys(Arg, Cursor, Limit) ->
     list(Arg, keys, Cursor, Limit).
 
--spec list_wakes(arg(), Until :: time(), cursor()) -> barrel_p2p_entity_page:page({key(), time()}).
+-spec list_wakes(arg(), Until :: non_neg_integer(), cursor()) ->
+    barrel_p2p_entity_page:page({key(), non_neg_integer()}).
 list_wakes(Arg, Until, Cursor) ->
     list(Arg, {until, Until}, Cursor, ?WAKES_PER_PAGE).
 

@@ -78,7 +78,7 @@ hasten(Scan) -> Scan.
 
 %% A node without partitions, such as a drained one, leaves the store alone.
 run(#scan{spec = Spec, interval = Interval, failures = Failures} = Scan) ->
-    case barrel_p2p_entity_partition:has_local(Spec) andalso try_search(Scan) of
+    case barrel_p2p_entity_partition_client:list_local(Spec) =/= [] andalso try_search(Scan) of
         false ->
             Scan#scan{next = infinity, asked = #{}, failures = 0};
         ok ->
@@ -115,5 +115,5 @@ read_page(Cursor, #scan{job = unpolled, asked = Asked, spec = #{adapter := Adapt
 read_page(Cursor, #scan{job = kept, spec = #{adapter := Adapter} = Spec}) ->
     Adapter:list_keys(Cursor, ?KEYS_PER_PAGE, Spec).
 
-deliver(Keys, #scan{job = kept, spec = Spec}) -> barrel_p2p_entity_partition:keep_keys(Keys, Spec);
+deliver(Keys, #scan{job = kept, spec = Spec}) -> barrel_p2p_entity_partition_client:keep_keys(Keys, Spec);
 deliver(Times, #scan{spec = Spec}) -> barrel_p2p_entity_waker:add_times(Times, Spec).

@@ -16,7 +16,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, read_stats/2]).
+-export([start_link/1]).
 %% By a partition. These do nothing for a kind without `wake_at'.
 -export([add_partition/2, set_time/3]).
 %% By a scan
@@ -29,7 +29,7 @@
 -type spec() :: barrel_p2p_entity_spec:spec().
 -type key() :: barrel_p2p_entity:key().
 -type time() :: barrel_p2p_entity_wake:time().
-%% `late_ms' is the longest delay of a wake that waits, or has begun in the last minute or two.
+%% The reply to `stats'. `late_ms' is the longest delay of a wake that waits, or has begun in the last minute or two.
 -type stats() :: #{
     wakes | late_ms | failing := non_neg_integer(),
     failing_keys := [barrel_p2p_entity_stats:failure()]
@@ -70,18 +70,6 @@
 -spec start_link(spec()) -> gen_server:start_ret().
 start_link(Spec) ->
     gen_server:start_link(?MODULE, Spec, [{hibernate_after, ?HIBERNATE_MS}]).
-
-%% @doc Returns the figures of this node, unless the kind has no `wake_at' or is stopping.
--spec read_stats(spec(), timeout()) -> {ok, stats()} | error.
-read_stats(#{wakes := false}, _Timeout) ->
-    error;
-read_stats(Spec, Timeout) ->
-    try
-        {ok, gen_server:call(barrel_p2p_entity_spec:fetch(?MODULE, Spec), stats, Timeout)}
-    catch
-        error:badarg -> error;
-        exit:{_, {gen_server, call, _}} -> error
-    end.
 
 %% @doc Makes the caller get the wakes of a partition, until it exits.
 -spec add_partition(non_neg_integer(), spec()) -> ok.
@@ -183,7 +171,7 @@ begin_due(Now, #state{slots = Slots, schedule = Before} = State) ->
 begin_wake(Key, #state{running = Running, slots = Slots} = State) ->
     {ok, Partition} = find_partition(Key, State),
     Alias = alias([reply]),
-    ok = barrel_p2p_entity_partition:send(Partition, Key, {wake, [], if_due}, {Alias, infinity}),
+    ok = barrel_p2p_entity_partition_client:send(Partition, Key, {wake, [], if_due}, {Alias, infinity}),
     State#state{running = Running#{Alias => {Key, Partition}}, slots = Slots#{Alias => barrel_p2p_time:now_ms()}}.
 
 choose_timeout(never, _Now, _State) ->
