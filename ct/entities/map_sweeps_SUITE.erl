@@ -19,9 +19,10 @@
 
 -define(WAIT_MS, 60000).
 -define(KEYS, 100).
+-define(DEPLOYS, prove:rounds(6, 30)).
 
 suite() ->
-    [{timetrap, {minutes, 10}}].
+    [prove:timetrap(10, 30)].
 
 all() ->
     [{group, deploys}].
@@ -40,10 +41,10 @@ a_whole_cluster_keeps_one_entry_for_each_key(Config) ->
     deploy(Config, #{live => [a1, b1], dead => [], standing => majority, deploys => 3, entries => 1}).
 
 a_majority_beside_a_dead_member_also_keeps_the_receipt(Config) ->
-    deploy(Config, #{live => [a2, b2], dead => [c2], standing => majority, deploys => 30, entries => 2}).
+    deploy(Config, #{live => [a2, b2], dead => [c2], standing => majority, deploys => ?DEPLOYS, entries => 2}).
 
 a_minority_also_keeps_the_oldest_version(Config) ->
-    deploy(Config, #{live => [a3, b3], dead => [c3, d3, e3], standing => minority, deploys => 30, entries => 3}).
+    deploy(Config, #{live => [a3, b3], dead => [c3, d3, e3], standing => minority, deploys => ?DEPLOYS, entries => 3}).
 
 %% The receipts of the markers go when the other node has returned.
 a_half_keeps_no_state_that_it_has_deleted(Config) ->
