@@ -18,7 +18,9 @@ Application.put_env(:barrel_p2p, :mode, :development)
 {:ok, _} = Application.ensure_all_started(:barrel_p2p)
 kinds = Enum.filter([MyApp.Game, MyApp.Session, MyApp.Board], &Code.ensure_loaded?/1)
 children = for kind <- kinds, do: {kind, store: {BarrelP2P.EctoStore, Shop.Repo}}
-{:ok, _} = Supervisor.start_link(children, strategy: :one_for_one)
+{:ok, supervisor} = Supervisor.start_link(children, strategy: :one_for_one)
+# The tests run after the process of this script has ended.
+Process.unlink(supervisor)
 
 defmodule SandboxCase do
   use ExUnit.CaseTemplate
