@@ -86,7 +86,7 @@ keeps_working_after_a_kill() {
 
 keeps_working_in_a_netsplit() {
     local machine
-    drop 52 ""
+    drop 52 "iifname eth0"
     drop 53 "ip saddr $network.52"
     drop 61 "ip saddr $network.52"
     await has_members 53 2
