@@ -46,7 +46,8 @@
 %%% has its own process, and a third of `start_timeout'. If it fails, only one state continues.</li>
 %%% <li>`wake_at(Key, Term)' is optional, and returns the {@link time()} that a saved state names. At or after that
 %%% time `handle_wake(State)' runs like a cast, also if the key has no process. It runs at least once, and is repeated
-%%% with a backoff until the state names a later time. `wake_at' runs in any process, and must only read its arguments.</li>
+%%% with a backoff until the state names a later time. `wake_at' runs in any process, and must only read
+%%% its arguments.</li>
 %%% <li>`terminate(Reason, State)' is optional, and runs when the state is already safe. `Reason' is
 %%% `{shutdown, idle}', `{shutdown, deleted}', `shutdown' in a move, or that of a crash. Reach other
 %%% entities with `cast' here, because a call to a key that moves at the same time blocks.</li>
@@ -357,8 +358,8 @@ collect_keys(Name, Cursor, Found) ->
 %% @doc Returns a page of the keys that have a state, in no useful order, and starts none of them. The entities
 %% must run on this node. With a map, the first page fetches the writes of each reachable replica.
 %%
-%% A page has at most `limit' keys (1000; up to 100,000), and may have fewer or none before the last. Pass its cursor as the option
-%% `cursor', until that is `done'. A key that exists all the while is on exactly one page.
+%% A page has at most `limit' keys (1000; up to 100,000), and may have fewer or none before the last. Pass its
+%% cursor as the option `cursor', until that is `done'. A key that exists all the while is on exactly one page.
 %%
 %% The errors are `not_running', `{invalid_option, Option}', `{missing_callback, MFA}' for a store of your own
 %% without `list_keys/3', and those of the store.

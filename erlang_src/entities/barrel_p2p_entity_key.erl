@@ -41,7 +41,8 @@
 %% API
 -export([new/2, restore/3, reclaim/1, handle/3, advance/3, open_if_idle/1, export/1]).
 %% Reading
--export([key/1, pid/1, saved/1, has_state/1, is_restartable/1, status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
+-export([key/1, pid/1, saved/1, has_state/1, is_restartable/1]).
+-export([status/1, deepest_call/1, deferred_at/1, is_stuck/1, info/1]).
 
 -export_type([life/0, event/0, order/0, exported/0, info/0]).
 

@@ -84,12 +84,14 @@ read(#{name := Name, store := Store, adapter := Adapter, counters := Counters} =
     Deadline = {abs, barrel_p2p_time:deadline(?REPLY_MS)},
     Responses = [gen_server:receive_response(Request, Deadline) || Request <- Requests],
     Summaries = [Summary || {reply, Summary} <- Responses],
-    Sum = lists:foldl(fun add_summary/2, (summarize([], 0, []))#{wakes => 0, late_ms => 0}, Summaries),
+    Empty = summarize([], 0, []),
+    Sum = lists:foldl(fun add_summary/2, Empty#{wakes => 0, late_ms => 0}, Summaries),
     Totals = maps:from_list([{Total, atomics:get(Counters, index(Total))} || Total <- ?TOTALS]),
     FailedAt = atomics:get(Counters, index(store_failed_at)),
     HasFailed = barrel_p2p_clock:now(second) - FailedAt < ?RECENT_S,
     #{label := Label} = Adapter:traits(Store),
-    maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed, kept => count_kept(Sum, Spec)}).
+    Kept = count_kept(Sum, Spec),
+    maps:merge(Sum, Totals#{name => Name, store => Label, has_store_failed => HasFailed, kept => Kept}).
 
 %% The table lacks the waker while the host starts, and ends with the host.
 list_wakers(#{wakes := false}) ->
@@ -215,7 +217,11 @@ record_scan_failure(#{name := Name} = Spec, Cause, Failures) ->
     ok = note_store_failure(Reason, Spec),
     case Failures of
         1 ->
-            Fields = #{entities => Name, reason => summarize_reason(Reason, Spec), remedy => find_remedy(start, Reason, Spec)},
+            Fields = #{
+                entities => Name,
+                reason => summarize_reason(Reason, Spec),
+                remedy => find_remedy(start, Reason, Spec)
+            },
             barrel_p2p_log:report(warning, "entities cannot search their store, so wakes and kept keys wait", Fields);
         _ ->
             ok

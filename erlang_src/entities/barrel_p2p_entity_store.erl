@@ -87,7 +87,9 @@
 -callback for_entities(Arg :: term(), barrel_p2p_entity:name()) -> NewArg :: term().
 -callback list_keys(Arg :: term(), Cursor :: first | term(), Limit :: pos_integer()) ->
     {ok, [barrel_p2p_entity:key()], Next :: done | term()} | {error, Reason :: term()}.
--callback save(Arg :: term(), barrel_p2p_entity:key(), Saved :: term(), version() | undefined, barrel_p2p_entity:time()) ->
+-callback save(
+    Arg :: term(), barrel_p2p_entity:key(), Saved :: term(), version() | undefined, barrel_p2p_entity:time()
+) ->
     {ok, version()} | {error, conflict | term()}.
 -callback list_wakes(Arg :: term(), Until :: non_neg_integer(), Cursor :: first | term()) ->
     {ok, [{barrel_p2p_entity:key(), Time :: non_neg_integer()}], Next :: done | term()} | {error, Reason :: term()}.

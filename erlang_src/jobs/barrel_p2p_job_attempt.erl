@@ -96,7 +96,8 @@ run(Guard, #call{id = {Queue, Key, Fence}} = Call) ->
 
 %% Since the pool has checked the job, it may have waited for the worker or for the disk. A
 %% cancellation may have returned meanwhile.
-call_if_current(#call{id = {Queue, _, _} = Id, function = Function, arguments = Arguments, confirmation = Confirmation}) ->
+call_if_current(#call{id = Id, function = Function, arguments = Arguments, confirmation = Confirmation}) ->
+    {Queue, _, _} = Id,
     IsStored = barrel_p2p_reminder_store:read(Id) =/= error,
     case IsStored andalso barrel_p2p_job_confirmation:holds(Confirmation, barrel_p2p_pause:read_clocks()) of
         true -> barrel_p2p_job_result:call(Queue, Function, Arguments);

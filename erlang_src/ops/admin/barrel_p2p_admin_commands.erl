@@ -79,7 +79,10 @@ table() ->
             fun barrel_p2p_admin_rings:rings/2,
             "the rings of the cluster, and the partitions of this node"},
         {"entities", [],
-            [name, store, running, idle, queued, failing, starts, failures, failed_casts, refusals, kept, wakes, late_ms],
+            [
+                name, store, running, idle, queued, failing, starts, failures, failed_casts, refusals,
+                kept, wakes, late_ms
+            ],
             fun barrel_p2p_admin_entities:entities/2,
             "the entities of this node, with their counts and failures"},
         {"losses", [], [entities, key, time, state],
